@@ -44,6 +44,24 @@ impl Version {
         Some((id, text(wire::TRANSACTION_EVENTS_HEADER)?.parse().ok()?))
     }
 
+    /// If this is a put that is [due later](crate::Write::due_in): when, by the cluster's clock.
+    pub fn due_at(&self) -> Option<SystemTime> {
+        self.time_in(wire::DUE_HEADER)
+    }
+
+    /// If the cluster has written this put because its value fell due: when the value was due.
+    pub fn was_due_at(&self) -> Option<SystemTime> {
+        self.time_in(wire::WAS_DUE_HEADER)
+    }
+
+    fn time_in(&self, header: &str) -> Option<SystemTime> {
+        let value = self.header(header).filter(|_| self.action == Action::Put)?;
+        match wire::DueTime::of_header(Some(value)) {
+            Ok(wire::DueTime::At { time_ms, .. }) => Some(crate::due::time_of(time_ms)),
+            Ok(wire::DueTime::After(_)) | Err(_) => None,
+        }
+    }
+
     /// When the event happened according to its producer; `None` if the producer set no time.
     pub fn produced_at(&self) -> Option<SystemTime> {
         SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(self.attributes.produced_ms?))
@@ -98,6 +116,16 @@ impl Default for EventInfo {
 }
 
 impl EventInfo {
+    /// The time to live with which a copy of `version`, which these details are about, expires when
+    /// `version` does. It counts from the due time of a value that is due later, and else from now.
+    #[doc(hidden)] // for the command line
+    pub fn ttl_of_copy(&self, version: &Version) -> Option<Duration> {
+        let from_due = self.expires_at.zip(version.due_at());
+        let from_due = from_due.map(|(end, due)| end.duration_since(due).unwrap_or_default());
+        let left = self.time_left?.min(from_due.unwrap_or(Duration::MAX));
+        Some(left.max(Duration::from_millis(1)))
+    }
+
     pub(crate) fn of(version: &wire::Version) -> Self {
         let Annotation { part, revision, role, .. } = Annotation::of(&version.attributes);
         Self {

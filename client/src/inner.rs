@@ -139,4 +139,19 @@ impl Inner {
     pub(crate) fn request_refresh(&self) {
         self.stale.notify_one();
     }
+
+    /// The healthiest home replica of a partition that has not `failed`. It is the same one each time if
+    /// possible, because a replica remembers what it has counted.
+    pub(crate) fn best_home(
+        &self,
+        keyspace: &str,
+        partition: u32,
+        failed: &[NodeId],
+    ) -> Option<NodeId> {
+        let routing = self.routing();
+        let homes = routing.homes_at(keyspace, partition).iter().copied();
+        homes
+            .filter(|node| !failed.contains(node))
+            .min_by_key(|node| routing.health(*node, self.nodes.is_cooling(*node)))
+    }
 }

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use starling_wire::Action;
 
-use crate::changes::Changes;
+use crate::changes::{Change, Changes};
 use crate::error::ClientError;
 use crate::group::Group;
 use crate::inner::Inner;
+use crate::previous::{self, PreviousValue, Reader};
 use crate::queue::Queue;
 use crate::requests::{
     Append, Erase, Get, Handle, History, Index, IndexInfo, Republish, Scan, Step, Update, Write,
@@ -163,6 +164,27 @@ impl Keyspace {
     /// ```
     pub fn changes(&self) -> Changes {
         Changes::new(self.handle.client.clone(), self.handle.name.0.clone())
+    }
+
+    /// Returns what the key of a [change](Self::changes) had before that change.
+    ///
+    /// # Errors
+    /// A [`ClientError`] if the request is refused or times out.
+    pub async fn previous_value(&self, change: &Change) -> Result<PreviousValue, ClientError> {
+        Ok(self.previous_values(&[(change.partition, change.offset)]).await?.swap_remove(0))
+    }
+
+    /// The same for the first changes at these partitions and offsets: for at least one, and for as
+    /// many as fit into a few MiB.
+    ///
+    /// # Errors
+    /// The same as for [`Self::previous_value`].
+    #[doc(hidden)] // for nodes and the command line
+    pub async fn previous_values(
+        &self,
+        places: &[(u32, u64)],
+    ) -> Result<Vec<PreviousValue>, ClientError> {
+        Box::pin(previous::find(&self.handle, places, Reader::Consumer)).await
     }
 
     /// Publishes the current value of every key again, for consumers that have started on a log

@@ -36,7 +36,8 @@
 //! - [`Keyspace::changes`] streams all events of a keyspace, each once, in the order of its
 //!   partition's log.
 //! - [`Keyspace::group`] joins a consumer group, whose members share the partitions of a keyspace.
-//! - [`Keyspace::queue`] hands out single events to workers, with retries and dead letters.
+//! - [`Keyspace::queue`] hands out single events to workers, with retries and dead letters. A
+//!   value can be [due later](Write::due_in), and a queue can have a [filter](Queue::filtered).
 //! - [`Client::define_keyspace`] creates a keyspace or a topic.
 //! - [`Client::ring`] adds, removes and replaces nodes. Requests and streams adapt to such changes
 //!   automatically.
@@ -62,6 +63,7 @@ mod config;
 mod connection;
 mod definition;
 mod discovery;
+mod due;
 mod erasures;
 mod error;
 mod event;
@@ -76,6 +78,7 @@ mod life;
 mod node_changes;
 mod nodes;
 mod placement;
+mod previous;
 mod queue;
 mod release;
 mod requests;
@@ -105,9 +108,11 @@ pub use import::Import;
 pub use keyspace::Keyspace;
 pub use life::DroppedKeyspace;
 pub use node_changes::{Node, NodeChangeStream, NodeChanges};
+pub use previous::PreviousValue;
 pub use queue::{
     DeadLetter, DeadLetters, Job, Queue, QueueInfo, QueuePartition, Receive, Worked, Worker,
 };
+pub use queue::{DueCursor, DueJob, DueJobs, OpenJob, OpenJobs};
 pub use release::Release;
 pub use requests::{
     Append, Appended, Erase, Erased, FieldValue, Get, History, HistoryPages, IfDiffers, Index,
@@ -130,6 +135,7 @@ pub use starling_wire::{
     QueueSetting, QueueSettings, RejectionReason, RequestId, Topology, TransactionCounts,
     WireError,
 };
+pub use starling_wire::{Conditions, EventKind, JobFilter, JobStage};
 pub use transport::{Credentials, TlsError, TlsFiles, TransportOptions};
 pub use users::UsersStatus;
 

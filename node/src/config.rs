@@ -497,12 +497,18 @@ pub struct ClockConfig {
     /// How far ahead the durable bound of stamps is set, in milliseconds: at most `skew_ms_max`.
     /// Smaller means more small writes.
     pub bound_window_ms: u64,
+    /// For tests only: lets `PUT /v1/clock` move the clock of a single node forward.
+    pub movable: bool,
 }
 
 impl Default for ClockConfig {
     fn default() -> Self {
         let clock = starling_clock::ClockConfig::default();
-        Self { skew_ms_max: clock.skew_ms_max, bound_window_ms: clock.bound_window_ms }
+        Self {
+            skew_ms_max: clock.skew_ms_max,
+            bound_window_ms: clock.bound_window_ms,
+            movable: false,
+        }
     }
 }
 

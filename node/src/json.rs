@@ -3,6 +3,7 @@
 pub(crate) mod bounded;
 pub mod fields;
 pub mod ring;
+pub mod selections;
 pub mod transactions;
 pub(crate) mod updates;
 
@@ -16,9 +17,9 @@ use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value, json};
 use starling_client::{
     Appended, Attributes, Bytes, Change, ErasureStatus, EventInfo, KeyspaceDefinition,
-    KeyspaceSettings, LogRetention, RequestId, Row, Stamp, Version, Written,
+    KeyspaceSettings, LogRetention, PreviousValue, RequestId, Row, Stamp, Version, Written,
 };
-use starling_wire::{ERASED_PUT_HEADER, TTL_HEADER, Ttl};
+use starling_wire::{DueTime, ERASED_PUT_HEADER, TTL_HEADER, Ttl};
 
 use crate::io::time::utc;
 use crate::units::{self, UnitError};
@@ -118,8 +119,26 @@ pub fn version(version: &Version) -> Map<String, Value> {
         ("payload", bytes(&version.payload)),
         ("request", request(version.request).into()),
     ]);
-    all.extend(some_fields([("erased", version.is_erased().then_some(true.into()))]));
+    all.extend(some_fields([
+        ("erased", version.is_erased().then_some(true.into())),
+        ("due", version.due_at().map(|due| time(due).into())),
+        ("was_due", version.was_due_at().map(|due| time(due).into())),
+    ]));
     all
+}
+
+/// What a key had before an event: a [`version`], `null` if it had no value, or `{"not_kept": true}`.
+pub fn previous(previous: &PreviousValue) -> Value {
+    match previous {
+        PreviousValue::Nothing => Value::Null,
+        PreviousValue::Value(value) => version(value).into(),
+        PreviousValue::NotKept => json!({ "not_kept": true }),
+    }
+}
+
+/// A time as fields have it.
+pub fn time(time: SystemTime) -> String {
+    utc(milliseconds(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()))
 }
 
 /// The id of a request: the client in hexadecimal, and its count.
@@ -208,6 +227,27 @@ impl TryFrom<String> for JsonTtl {
 
     fn try_from(text: String) -> Result<Self, UnitError> {
         units::ttl(&text).map(Self)
+    }
+}
+
+/// A due time as text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub struct JsonDue(pub DueTime);
+
+impl FromStr for JsonDue {
+    type Err = UnitError;
+
+    fn from_str(text: &str) -> Result<Self, UnitError> {
+        units::due(text).map(Self)
+    }
+}
+
+impl TryFrom<String> for JsonDue {
+    type Error = UnitError;
+
+    fn try_from(text: String) -> Result<Self, UnitError> {
+        text.parse()
     }
 }
 

@@ -1,9 +1,7 @@
 //! Work queues as JSON, the same in the output of commands and over HTTP.
 
-use std::time::SystemTime;
-
 use serde_json::{Value, json};
-use starling_client::{DeadLetter, Job, QueueInfo, QueuePartition, QueueSettings};
+use starling_client::{DeadLetter, DueJob, Job, OpenJob, QueueInfo, QueuePartition, QueueSettings};
 
 use crate::io::time::utc;
 use crate::json;
@@ -39,6 +37,9 @@ pub fn info_json(keyspace: &str, queue: &str, info: &QueueInfo) -> Value {
         with_counts(place, std::slice::from_ref(it))
     });
     let mut shown = with_counts(names, &info.partitions);
+    if !info.filter.is_empty() {
+        shown["filter"] = json::selections::filter(&info.filter);
+    }
     shown["partitions"] = partitions.collect();
     shown
 }
@@ -61,7 +62,6 @@ fn with_counts(mut object: Value, partitions: &[QueuePartition]) -> Value {
 
 /// A dead letter. Its `event` is null if that is no longer kept.
 pub fn dead_letter_json(letter: &DeadLetter) -> Value {
-    let died = letter.died.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     json!({
         "partition": letter.partition,
         "offset": letter.offset,
@@ -69,9 +69,32 @@ pub fn dead_letter_json(letter: &DeadLetter) -> Value {
         "stamp": letter.stamp.to_string(),
         "attempts": letter.attempts,
         "error": letter.error,
-        "died": utc(json::milliseconds(died)),
+        "died": json::time(letter.died),
         "in_log": letter.is_in_log,
         "event": letter.version.as_ref().map(json::version),
+    })
+}
+
+/// A job that is running or waiting. Its `key` is null if the log no longer has its event.
+pub fn open_job_json(job: &OpenJob) -> Value {
+    json!({
+        "partition": job.partition,
+        "offset": job.offset,
+        "key": job.key.as_deref().map(json::bytes),
+        "attempt": job.attempt,
+        "until": json::time(job.until),
+        "error": job.error,
+    })
+}
+
+/// A value that is due later, with the fields that an [open job](open_job_json) has too.
+pub fn due_job_json(job: &DueJob) -> Value {
+    json!({
+        "key": json::bytes(&job.key),
+        "stamp": job.stamp.to_string(),
+        "attempt": 1,
+        "until": json::time(job.due_at),
+        "error": "",
     })
 }
 

@@ -90,6 +90,10 @@ fn run_until(
         .enable_all()
         .build()
         .map_err(NodeError::System)?;
+    if config.clock.movable {
+        tracing::warn!("clock.movable is set, which is only for tests: clients can move the clock");
+        crate::io::time::make_movable();
+    }
     let mut config = config.clone();
     let opened = runtime.block_on(async {
         tokio::select! {

@@ -85,6 +85,7 @@ pub use starling_event::{
     Part, Partitioning, Previous, Provenance, PurgeStage, RequestId, Role, SHORT_SPAN_MAX,
     SPAN_MAX, Scope, TTL_HEADER, TTL_MS_MAX, Ttl, known_to_differ, sibling, tombstone_stamp,
 };
+pub use starling_event::{DUE_HEADER, DueTime, ParseDueError};
 pub use tree::Writes;
 pub use types::{
     CLUSTER_NAME_SIZE_MAX, Change, DIGEST_STEP_EVENTS, Deadline, Digest, HintPage, Horizon,

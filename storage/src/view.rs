@@ -490,6 +490,35 @@ impl View {
         self.logs.count(log, offsets, counting)
     }
 
+    /// Visits the schedule of a log in the order of its times, from after a time and a stamp on, until
+    /// `visit` returns `false`. Each place comes with its value if that is still due then.
+    ///
+    /// # Errors
+    /// As [`Self::get`].
+    pub fn visit_due_values(
+        &self,
+        log: LogId,
+        after: (u64, Stamp),
+        mut visit: impl FnMut((u64, Stamp), Option<Event>) -> bool,
+    ) -> Result<(), Error> {
+        let from = crate::expiry::Slot { deadline_ms: after.0, stamp: after.1 };
+        self.tree.visit_schedule(log, from, |slot, key| {
+            if slot == from {
+                return Ok(true);
+            }
+            let is_due = |value: &Event| {
+                value.stamp == slot.stamp && value.borrow().due_ms() == Some(slot.deadline_ms)
+            };
+            // Most entries are about expiries or replaced values, whose payloads are not worth reading.
+            let head = self.tree.newest_head(log.partition, log.keyspace, key)?;
+            let value = match head.filter(is_due) {
+                Some(_) => self.get(log.partition, log.keyspace, key, slot.stamp)?.filter(is_due),
+                None => None,
+            };
+            Ok(visit((slot.deadline_ms, slot.stamp), value))
+        })
+    }
+
     /// The logs with their deleted records: replicas need them until they are gone.
     pub(crate) fn logs(&self) -> &LogsReader {
         &self.logs

@@ -103,6 +103,14 @@ mutations! {
         "a job that has failed for good gets no dead letter";
     ExpiryUncounted: "queues", "jobs",
         "a lease that runs out does not count as an attempt";
+    DueAtOnce: "due", "jobs",
+        "a queue hands out a value before it is due";
+    DueOverNewer: "due", "jobs",
+        "a value falls due although its key was written again";
+    DueUnscheduled: "due", "jobs",
+        "a value that is due later never enters the schedule";
+    FilterIgnoresPrevious: "due", "jobs",
+        "a queue that selects changes of a field also gets the writes that keep it";
     ExpireLateWrite: "expiry", "late_under_expiry",
         "an expiry hides a newer write that reaches the replicas after it";
     ExpireOverNewer: "expiry", "renewal",

@@ -67,7 +67,10 @@ impl Session {
             Response::History { versions, .. } => {
                 self.observe_newest(versions.iter().map(|version| version.stamp.0));
             }
-            Response::Page { rows, .. } | Response::Index(IndexResponse::Page { rows, .. }) => {
+            Response::Page { rows, .. }
+            | Response::Index(
+                IndexResponse::Page { rows, .. } | IndexResponse::Scanned { rows, .. },
+            ) => {
                 self.observe_newest(rows.iter().map(|row| row.version.stamp.0));
             }
             Response::Queue(QueueResponse::Jobs { jobs, .. }) => {
@@ -76,7 +79,11 @@ impl Session {
             Response::Transacted { steps } => {
                 self.observe_newest(steps.iter().filter_map(|step| Some(step.stamp()?.0)));
             }
+            Response::TransactionRefusedFor { found, .. } => {
+                self.observe(found.stamp.0.time.packed())
+            }
             Response::Topology(_)
+            | Response::Previous(_)
             | Response::TransactionRefused { .. }
             | Response::Queue(_)
             | Response::Status(_)

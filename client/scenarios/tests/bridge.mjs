@@ -1,6 +1,6 @@
 // Carries out the calls that remote.py sends, with the client for TypeScript. It runs in Node.js and in a browser.
 
-const TIMES = ["ttl", "timeout", "wait", "session", "rebalance", "event_timeout", "job_timeout", "delay", "lease"];
+const TIMES = ["ttl", "timeout", "wait", "session", "rebalance", "event_timeout", "job_timeout", "delay", "lease", "due"];
 const camel = (name) => name.replace(/_(.)/g, (_, letter) => letter.toUpperCase());
 
 export function serve(starling, send) {

@@ -84,7 +84,7 @@ class Cluster:
 
     def settle(self):
         self.run(
-            "starling", "status", "--wait-alive", self.size, "--wait-complete", "--wait-format", 5, "--timeout", "1m"
+            "starling", "status", "--wait-alive", self.size, "--wait-complete", "--wait-format", 6, "--timeout", "1m"
         )
 
     def read(self, node, name):

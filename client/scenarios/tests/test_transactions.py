@@ -65,6 +65,24 @@ def tables(client, create):
     return [create(client, conditional_only=True, partitions=4) for _ in range(2)]
 
 
+def test_a_refusal_names_its_step_and_the_value_that_it_has_found(client, tables):
+    orders, reminders = tables
+    orders.put("7", {"state": "paid"}, if_absent=True)
+    remind = step("put", reminders, "7", "pay", due=3600, name="remind")
+    for error, refused, found in [
+        (Rejected, step("update", orders, "7", if_equal={"state": "new"}, add={"n": 1}, name="ours"), b'{"state":"paid"}'),
+        (Conflict, step("put", orders, "7", "", if_absent=True, name="ours"), b'{"state":"paid"}'),
+        (Conflict, step("check", orders, "8", if_exists=True, name="ours"), None),
+    ]:
+        with pytest.raises(error, match='step "ours"') as caught:
+            transact(client, remind, refused)
+        assert (caught.value.step, caught.value.step_name) == (1, "ours")
+        assert (caught.value.found and caught.value.found.value) == found
+    assert reminders.get("7") is None
+    transact(client, remind, step("update", orders, "7", add={"n": 1}, due=3600))
+    assert reminders.get("7").due and orders.get("7").due
+
+
 def test_every_kind_of_step_has_its_result(client, tables):
     one, two = tables
     first, _, _ = transact(

@@ -32,7 +32,7 @@ impl Client {
         for _ in 0..REPLICAS_ASKED_MAX {
             let mut by_node = BTreeMap::<NodeId, Vec<usize>>::new();
             for at in open.drain(..) {
-                if let Some(node) = self.counting_replica(keyspace, ranges[at].partition, &failed) {
+                if let Some(node) = self.inner.best_home(keyspace, ranges[at].partition, &failed) {
                     by_node.entry(node).or_default().push(at);
                 }
             }
@@ -56,21 +56,6 @@ impl Client {
             }
         }
         counts
-    }
-
-    /// The replica to ask. It is the same one each time if possible, because a replica remembers
-    /// what it has counted.
-    fn counting_replica(
-        &self,
-        keyspace: &str,
-        partition: u32,
-        failed: &[NodeId],
-    ) -> Option<NodeId> {
-        let routing = self.inner.routing();
-        let homes = routing.homes_at(keyspace, partition).iter().copied();
-        homes
-            .filter(|node| !failed.contains(node))
-            .min_by_key(|node| routing.health(*node, self.inner.nodes.is_cooling(*node)))
     }
 
     async fn ask_for_counts(

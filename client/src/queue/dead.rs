@@ -4,23 +4,22 @@
 //! is read here: from the log, or else from the history of its key.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use starling_clock::Stamp;
-use starling_wire::{DeadJob, List, QUEUE_BATCH_MAX, QueueRequest, QueueResponse};
+use starling_wire::{DeadJob, QUEUE_BATCH_MAX, QueueRequest, QueueResponse};
 
-use super::{BATCH_MAX, Queue, Shared};
-use crate::changes::{Change, ChangeStream, ChangesEvent, LogCursor};
+use super::Queue;
+use super::events::Events;
 use crate::client::Client;
+use crate::due::time_of;
 use crate::error::ClientError;
 use crate::event::Version;
 use crate::keyspace::Keyspace;
 
 /// A page ends with the letter that brings its keys and values to this many bytes.
 const PAGE_BYTES_MAX: usize = 4 << 20;
-/// Passing this many events of a log costs about as much as a new subscription.
-const SKIPPED_MAX: u64 = 256;
 
 /// The first data format in which a job's event can come from the history of its key.
 const REVIVAL_FORMAT: u32 = 6;
@@ -85,7 +84,7 @@ impl Queue {
                 next = letters.last().map(|last| (last.partition, last.offset));
                 break;
             }
-            let letter = Box::pin(events.letter(job)).await?;
+            let letter = Box::pin(letter_of(&mut events, job)).await?;
             bytes += letter.key.len() + letter.version.as_ref().map_or(0, size_of_version);
             letters.push(letter);
         }
@@ -115,13 +114,13 @@ impl Queue {
                 beyond_log.insert(place);
             }
         }
-        let retried = self.remove_letters(&in_log, QueueRequest::RetryDead).await?;
+        let retried = self.change_jobs(&in_log, QueueRequest::RetryDead).await?;
         let client = Client { inner: self.shared.client.clone() };
         if beyond_log.is_empty() || client.format().await? < REVIVAL_FORMAT {
             return Ok(retried);
         }
         let in_history = Box::pin(self.with_events(beyond_log)).await?;
-        let revived = self.remove_letters(&in_history, QueueRequest::ReviveDead).await?;
+        let revived = self.change_jobs(&in_history, QueueRequest::ReviveDead).await?;
         Ok(retried.saturating_add(revived))
     }
 
@@ -151,28 +150,7 @@ impl Queue {
     /// # Errors
     /// A [`ClientError`] if a request is refused or times out. Some letters may be dropped then.
     pub async fn drop_dead(&self, places: &[(u32, u64)]) -> Result<u32, ClientError> {
-        self.remove_letters(places, QueueRequest::DropDead).await
-    }
-
-    /// Sends at least one request, so that a missing queue or right is always reported.
-    async fn remove_letters(
-        &self,
-        mut places: &[(u32, u64)],
-        request: fn(List<(u32, u64)>) -> QueueRequest,
-    ) -> Result<u32, ClientError> {
-        let mut found = 0_u32;
-        loop {
-            let (batch, rest) = places.split_at(places.len().min(BATCH_MAX));
-            let QueueResponse::Changed(count) = self.ask(request(batch.to_vec().into())).await?
-            else {
-                return Err(ClientError::unexpected());
-            };
-            found = found.saturating_add(count);
-            if rest.is_empty() {
-                return Ok(found);
-            }
-            places = rest;
-        }
+        self.change_jobs(places, QueueRequest::DropDead).await
     }
 }
 
@@ -182,90 +160,29 @@ fn size_of_version(version: &Version) -> usize {
     version.payload.len() + headers.sum::<usize>()
 }
 
-/// Finds the events of dead letters. It must be asked in the order of partitions and offsets.
-struct Events {
-    keyspace: Keyspace,
-    id: u64,
-    reading: Option<Reading>,
-}
-
-/// A subscription to one log, which serves all letters that are close to each other.
-struct Reading {
-    partition: u32,
-    stream: ChangeStream,
-    /// The first event that has not been passed; `None` at the end of the log.
-    next: Option<Change>,
-}
-
-impl Events {
-    async fn open(queue: &Shared) -> Result<Self, ClientError> {
-        let Shared { client, keyspace: name, .. } = queue;
-        // The keyspace may have been dropped and created again since the last refresh.
-        client.find_keyspace(name).await?;
-        // If the keyspace is unknown, subscribing says so.
-        let id = client.routing().logs(name).map_or(0, |(id, _)| id);
-        Ok(Self { keyspace: Keyspace::new(client.clone(), name.0.clone()), id, reading: None })
-    }
-
-    async fn letter(&mut self, job: DeadJob) -> Result<DeadLetter, ClientError> {
-        let DeadJob { partition, offset, key, stamp, attempts, error, died_ms } = job;
-        let logged = self.in_log(partition, offset).await?.filter(|it| it.stamp == stamp.0);
-        let is_in_log = logged.is_some();
-        let found =
-            if is_in_log { logged } else { in_history(&self.keyspace, &key.0, stamp.0).await? };
-        let is_erased = found.as_ref().is_some_and(Version::is_erased);
-        let died = SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(died_ms));
-        Ok(DeadLetter {
-            partition,
-            offset,
-            key: key.0,
-            stamp: stamp.0,
-            attempts,
-            error: if is_erased { String::new() } else { error.0 },
-            died: died.unwrap_or(SystemTime::UNIX_EPOCH),
-            version: found.filter(|it| it.stamp == stamp.0),
-            is_in_log,
-        })
-    }
-
-    /// The event at an offset, if the log still has it.
-    async fn in_log(
-        &mut self,
-        partition: u32,
-        offset: u64,
-    ) -> Result<Option<Version>, ClientError> {
-        let is_near = |reading: &Reading| {
-            let reach = reading.next.as_ref().map(|it| it.offset.saturating_add(SKIPPED_MAX));
-            reading.partition == partition && reach.is_none_or(|reach| offset <= reach)
-        };
-        let near = self.reading.take().filter(is_near);
-        let mut reading = if let Some(reading) = near {
-            reading
-        } else {
-            let offsets = [(partition, offset)].into();
-            let cursor = LogCursor { keyspace: self.id, offsets, snapshot: None };
-            let changes = self.keyspace.changes().from(cursor).partitions([partition]);
-            let mut stream = changes.with_hidden().follow(false).await?;
-            let next = next_change(&mut stream).await?;
-            Reading { partition, stream, next }
-        };
-        while reading.next.as_ref().is_some_and(|it| it.offset < offset) {
-            reading.next = next_change(&mut reading.stream).await?;
-        }
-        let found = reading.next.as_ref().filter(|it| it.offset == offset);
-        let version = found.map(|change| change.version.clone());
-        self.reading = Some(reading);
-        Ok(version)
-    }
-}
-
-async fn next_change(stream: &mut ChangeStream) -> Result<Option<Change>, ClientError> {
-    while let Some(event) = stream.next().await? {
-        if let ChangesEvent::Change(change) = event {
-            return Ok(Some(change));
-        }
-    }
-    Ok(None)
+/// Adds its event to a dead letter.
+async fn letter_of(events: &mut Events, job: DeadJob) -> Result<DeadLetter, ClientError> {
+    let DeadJob { partition, offset, key, stamp, attempts, error, died_ms } = job;
+    let logged = events
+        .in_log(partition, offset)
+        .await?
+        .map(|change| change.version)
+        .filter(|it| it.stamp == stamp.0);
+    let is_in_log = logged.is_some();
+    let found =
+        if is_in_log { logged } else { in_history(&events.keyspace, &key.0, stamp.0).await? };
+    let is_erased = found.as_ref().is_some_and(Version::is_erased);
+    Ok(DeadLetter {
+        partition,
+        offset,
+        key: key.0,
+        stamp: stamp.0,
+        attempts,
+        error: if is_erased { String::new() } else { error.0 },
+        died: time_of(died_ms),
+        version: found.filter(|it| it.stamp == stamp.0),
+        is_in_log,
+    })
 }
 
 /// The version of a key at `stamp`. If that is not kept, the oldest one that is, which shows whether

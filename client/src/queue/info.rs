@@ -1,6 +1,6 @@
 //! [`QueueInfo`]: the settings of a queue, and how far it is.
 
-use starling_wire::{QueueGaps, QueueProgress, QueueSettings};
+use starling_wire::{JobFilter, QueueGaps, QueueProgress, QueueSettings};
 
 /// What [`Queue::describe`](super::Queue::describe) returns.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -10,6 +10,8 @@ pub struct QueueInfo {
     pub settings: QueueSettings,
     /// One entry for each partition of the keyspace, in order.
     pub partitions: Vec<QueuePartition>,
+    /// Which events are jobs.
+    pub filter: JobFilter,
 }
 
 impl QueueInfo {
@@ -29,7 +31,8 @@ pub struct QueuePartition {
     pub offset: u64,
     /// The end of the log.
     pub end: u64,
-    /// The number of jobs that are neither done nor dead.
+    /// The number of jobs that are neither done nor dead. Events that the queue has not read yet count
+    /// as jobs, even if they are due later or its filter will not select them.
     pub backlog: u64,
     /// How many of those are leased.
     pub leased: u64,

@@ -10,6 +10,7 @@ use super::{Queue, milliseconds};
 use crate::changes::Change;
 use crate::error::ClientError;
 use crate::event::EventInfo;
+use crate::previous::PreviousValue;
 
 /// One attempt at an event of a [`Queue`]. Clones are cheap, and stand for the same attempt.
 ///
@@ -50,6 +51,15 @@ impl Job {
     /// Details of the event: its revision, whether it is an expiry, and whether it ends its append.
     pub fn info(&self) -> EventInfo {
         self.leased.info
+    }
+
+    /// Reads what the job's key had before the job's event. A put that was due later does not count as
+    /// a value here, because it was no job.
+    ///
+    /// # Errors
+    /// A [`ClientError`] if the request is refused or times out.
+    pub async fn previous_value(&self) -> Result<PreviousValue, ClientError> {
+        Ok(self.leased.queue.previous_values(std::slice::from_ref(self)).await?.swap_remove(0))
     }
 
     /// Identifies the write, and is the same in every attempt: see [`Change::id`].
@@ -103,6 +113,16 @@ impl Job {
         self.end(Verdict::Retry { delay_ms, error: Text(error.into()) }).await
     }
 
+    /// Lets the job come again after `delay`, without using up an attempt. The later jobs of its key
+    /// wait for it. Nothing changes if the attempt is over already. It needs data format 6.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] if the delay is over 7 days, or longer than the log keeps events;
+    /// otherwise as for [`Self::acknowledge`].
+    pub async fn postpone(&self, delay: Duration) -> Result<(), ClientError> {
+        self.end(Verdict::Postpone { delay_ms: milliseconds(delay) }).await
+    }
+
     /// Makes the job a dead letter now. Nothing changes if this attempt is over already.
     ///
     /// # Errors
@@ -135,7 +155,11 @@ impl Job {
     async fn end(&self, verdict: Verdict) -> Result<(), ClientError> {
         // An invalid verdict ends nothing, so a worker must go on looking after the job.
         verdict.check().map_err(|rule| ClientError::refused(ErrorCode::OutOfBounds, rule))?;
-        self.leased.queue.settle(vec![self.conclude(verdict)]).await.map(drop)
+        let outcome = self.leased.queue.settle(vec![self.conclude(verdict)]).await;
+        if matches!(outcome, Err(ClientError::Refused(_))) {
+            self.leased.is_concluded.store(false, Ordering::Relaxed);
+        }
+        outcome.map(drop)
     }
 
     /// Notes that `verdict` ends this attempt, and returns it as it is sent.

@@ -1,12 +1,14 @@
 //! [`Queue`]: a work queue, which hands out single events of a keyspace to any number of workers.
 //!
 //! This file manages a queue and sends verdicts. `receive.rs` leases jobs, `worker.rs` runs a handler
-//! for each job, and `dead.rs` reads dead letters. The nodes keep all state, so any of them takes any
-//! request.
+//! for each job, `open.rs` lists single jobs, and `dead.rs` reads dead letters. The nodes keep all state,
+//! so any of them takes any request.
 
 mod dead;
+mod events;
 mod info;
 mod job;
+mod open;
 mod receive;
 mod verdicts;
 mod worker;
@@ -16,17 +18,20 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime};
 
 use starling_wire::{
-    ErrorCode, JOB_ERROR_SIZE_MAX, JobReceipt, QUEUE_BATCH_MAX, QueueRequest, QueueResponse,
-    QueueSetting, QueueSettings, Request, Response, Text, Verdict,
+    ErrorCode, JOB_ERROR_SIZE_MAX, JobFilter, JobReceipt, List, QUEUE_BATCH_MAX, QueueRequest,
+    QueueResponse, QueueSetting, QueueSettings, Request, Response, Text, Verdict,
 };
 
 use crate::call::{Call, Target};
 use crate::error::ClientError;
 use crate::inner::Inner;
-use crate::requests::refuse;
+use crate::keyspace::Keyspace;
+use crate::previous::{self, PreviousValue, Reader};
+use crate::requests::{Handle, refuse};
 pub use dead::{DeadLetter, DeadLetters};
 pub use info::{QueueInfo, QueuePartition};
 pub use job::Job;
+pub use open::{DueCursor, DueJob, DueJobs, OpenJob, OpenJobs};
 pub use receive::Receive;
 pub use worker::{Worked, Worker};
 
@@ -51,8 +56,12 @@ struct Shared {
     client: Arc<Inner>,
     keyspace: Text,
     name: Text,
+    /// The filter that the queue must have, if the program has named one.
+    filter: Option<JobFilter>,
     /// Whether a node has shown that the queue exists. From then on it is not created by itself.
     is_seen: AtomicBool,
+    /// Whether a node has shown that the queue has `filter`.
+    is_filter_checked: AtomicBool,
     /// The index of the member that is asked first. It begins at random, which spreads workers over
     /// the nodes, and changes only if that member fails.
     turn: AtomicUsize,
@@ -60,9 +69,45 @@ struct Shared {
 
 impl Queue {
     pub(crate) fn new(client: Arc<Inner>, keyspace: Text, name: String) -> Self {
+        Self::with_filter(client, keyspace, Text(name), None)
+    }
+
+    fn with_filter(
+        client: Arc<Inner>,
+        keyspace: Text,
+        name: Text,
+        filter: Option<JobFilter>,
+    ) -> Self {
         let turn = AtomicUsize::new(client.next_turn());
         let is_seen = AtomicBool::new(false);
-        Self { shared: Arc::new(Shared { client, keyspace, name: Text(name), is_seen, turn }) }
+        let is_filter_checked = AtomicBool::new(filter.is_none());
+        Self {
+            shared: Arc::new(Shared {
+                client,
+                keyspace,
+                name,
+                filter,
+                is_seen,
+                is_filter_checked,
+                turn,
+            }),
+        }
+    }
+
+    /// Returns a handle that creates the queue with this filter, so that only the events that meet it
+    /// are jobs. A filter never changes: if the queue exists with another one, the handle's workers
+    /// fail. Filters need data format 6.
+    ///
+    /// ```no_run
+    /// # fn example(orders: starling_client::Keyspace) {
+    /// let paid = starling_client::JobFilter::new().became("state", r#""paid""#);
+    /// let receipts = orders.queue("receipts").filtered(paid);
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn filtered(&self, filter: JobFilter) -> Self {
+        let Shared { client, keyspace, name, .. } = &*self.shared;
+        Self::with_filter(client.clone(), keyspace.clone(), name.clone(), Some(filter))
     }
 
     /// The name of the queue.
@@ -75,9 +120,16 @@ impl Queue {
     ///
     /// # Errors
     /// [`ClientError::Refused`] with `KeyspaceExists` if the queue exists with other settings, or
-    /// with `OutOfBounds` if its name or a setting is invalid.
+    /// with `OutOfBounds` if it has another filter, or if its name, a setting or the filter is invalid.
     pub async fn create(&self, settings: &[QueueSetting]) -> Result<QueueSettings, ClientError> {
-        settings_of(self.ask(QueueRequest::Create(settings.to_vec().into())).await?)
+        let settings = settings.to_vec().into();
+        let request = match &self.shared.filter {
+            Some(filter) => QueueRequest::CreateFiltered(settings, Box::new(filter.clone())),
+            None => QueueRequest::Create(settings),
+        };
+        let created = settings_of(self.ask(request).await?)?;
+        self.shared.is_filter_checked.store(true, Ordering::Relaxed);
+        Ok(created)
     }
 
     /// Changes settings of the queue, and returns all of them. [`QueueSetting::Paused`] pauses and
@@ -94,10 +146,12 @@ impl Queue {
     /// # Errors
     /// A [`ClientError`] if the request is refused or times out.
     pub async fn describe(&self) -> Result<QueueInfo, ClientError> {
-        let (settings, partitions, gaps) = match self.ask(QueueRequest::Describe).await? {
-            QueueResponse::Described { settings, partitions } => (settings, partitions, Vec::new()),
-            QueueResponse::DescribedWithGaps { settings, partitions, gaps } => {
-                (settings, partitions, gaps.0)
+        let (settings, partitions, gaps, filter) = match self.ask(QueueRequest::Describe).await? {
+            QueueResponse::Described { settings, partitions } => {
+                (settings, partitions, Vec::new(), JobFilter::new())
+            }
+            QueueResponse::DescribedInFull { settings, partitions, gaps, filter } => {
+                (settings, partitions, gaps.0, *filter)
             }
             _ => return Err(ClientError::unexpected()),
         };
@@ -107,6 +161,7 @@ impl Queue {
         Ok(QueueInfo {
             settings: QueueSettings::default().with(&settings),
             partitions: partitions.iter().enumerate().map(partition).collect(),
+            filter,
         })
     }
 
@@ -118,7 +173,7 @@ impl Queue {
     /// [`ClientError`] if the request times out. Some partitions may be rewound then, so repeat it.
     pub async fn rewind(&self, to: SystemTime) -> Result<(), ClientError> {
         // The nodes would rewind the other partitions, and wait for this one until the request times out.
-        let QueueInfo { settings, partitions } = self.describe().await?;
+        let QueueInfo { settings, partitions, .. } = self.describe().await?;
         if settings.is_paused && partitions.iter().any(|partition| partition.leased > 0) {
             let problem = "workers still have jobs: rewind the queue once it shows none as leased";
             return refuse(ErrorCode::OutOfBounds, problem);
@@ -200,6 +255,45 @@ impl Queue {
         }
     }
 
+    /// The [previous values](Job::previous_value) of the first of these jobs: of at least one, and of as
+    /// many as fit into a few MiB.
+    ///
+    /// # Errors
+    /// A [`ClientError`] if the request is refused or times out.
+    #[doc(hidden)] // for nodes
+    pub async fn previous_values(&self, jobs: &[Job]) -> Result<Vec<PreviousValue>, ClientError> {
+        let places: Vec<_> =
+            jobs.iter().map(|job| (job.change().partition, job.change().offset)).collect();
+        let keyspace = Handle::new(self.shared.client.clone(), self.shared.keyspace.0.clone());
+        Box::pin(previous::find(&keyspace, &places, Reader::Worker)).await
+    }
+
+    fn keyspace(&self) -> Keyspace {
+        Keyspace::new(self.shared.client.clone(), self.shared.keyspace.0.clone())
+    }
+
+    /// Sends `request` about the jobs at these partitions and offsets, and returns how many it has
+    /// changed. Sends at least one request, so that a missing queue or right is always reported.
+    async fn change_jobs(
+        &self,
+        mut places: &[(u32, u64)],
+        request: fn(List<(u32, u64)>) -> QueueRequest,
+    ) -> Result<u32, ClientError> {
+        let mut found = 0_u32;
+        loop {
+            let (batch, rest) = places.split_at(places.len().min(BATCH_MAX));
+            let QueueResponse::Changed(count) = self.ask(request(batch.to_vec().into())).await?
+            else {
+                return Err(ClientError::unexpected());
+            };
+            found = found.saturating_add(count);
+            if rest.is_empty() {
+                return Ok(found);
+            }
+            places = rest;
+        }
+    }
+
     /// The names of the keyspaces and their queues. An empty `keyspace` stands for all.
     pub(crate) async fn list(
         client: Arc<Inner>,
@@ -239,13 +333,7 @@ impl Queue {
 
     /// Sends a request that a node answers promptly, and that can be repeated at another node.
     async fn exchange(&self, request: QueueRequest) -> Result<QueueResponse, ClientError> {
-        let is_read = matches!(
-            request,
-            QueueRequest::Describe
-                | QueueRequest::List
-                | QueueRequest::Count
-                | QueueRequest::DeadLetters { .. }
-        );
+        let is_read = request.is_read();
         let request = self.request(request);
         let turn = self.shared.turn.load(Ordering::Relaxed);
         let call = self.shared.client.call(&request, Target::Any).in_turn(turn);

@@ -84,6 +84,11 @@ impl Receive {
             return refuse(ErrorCode::OutOfBounds, "a request gets 1 to 1,000 jobs");
         }
         let queue = &self.queue;
+        if !queue.shared.is_filter_checked.load(Ordering::Relaxed) {
+            // Only a request to create the queue compares the filters.
+            self.find_queue().await?;
+            queue.create(&[]).await?;
+        }
         let timeout = queue.shared.client.config.request_timeout;
         let end = Deadline::after(self.wait);
         let mut give_up_at = Deadline::after(timeout);

@@ -7,7 +7,9 @@ use std::time::Duration;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use starling_clock::NodeId;
 use starling_wire::codec::Blob;
-use starling_wire::{ErrorCode, Freshness, IndexQuery, IndexRequest, IndexResponse, Scalar};
+use starling_wire::{
+    Conditions, ErrorCode, Freshness, IndexQuery, IndexRequest, IndexResponse, Scalar, Selection,
+};
 
 use super::{Handle, Options, PAGE_SIZE_DEFAULT, check_page_size, shared_options};
 use crate::error::ClientError;
@@ -77,6 +79,7 @@ pub struct Query {
     /// The values of the first fields.
     pub(super) fixed: Vec<Scalar>,
     pub(super) wanted: IndexQuery,
+    conditions: Conditions,
     options: Options,
 }
 
@@ -94,7 +97,13 @@ impl Query {
             limit,
             freshness,
         };
-        Self { keyspace, fixed: Vec::new(), wanted, options: Options::default() }
+        Self {
+            keyspace,
+            fixed: Vec::new(),
+            wanted,
+            conditions: Conditions::new(),
+            options: Options::default(),
+        }
     }
 
     shared_options!(without_level);
@@ -133,6 +142,13 @@ impl Query {
     /// Matches only rows whose field is less than `value`.
     pub fn before(mut self, value: impl Into<FieldValue>) -> Self {
         self.wanted.upper = Some((value.into().0, false));
+        self
+    }
+
+    /// Returns only the rows whose values also meet these conditions, on any fields. The nodes still
+    /// read every row in the range, so a page may be short or empty.
+    pub fn matching(mut self, conditions: Conditions) -> Self {
+        self.conditions = conditions;
         self
     }
 
@@ -187,6 +203,32 @@ impl Query {
         Ok(all)
     }
 
+    /// Counts the rows, without fetching them. A row whose field changes meanwhile may count twice.
+    ///
+    /// # Errors
+    /// The [`ClientError`] of the first page that fails.
+    pub async fn count(self) -> Result<u64, ClientError> {
+        let mut pages = self.pages();
+        let mut count = 0;
+        while let Some(rows) = pages.count_next().await? {
+            count += rows;
+        }
+        Ok(count)
+    }
+
+    /// The request for the next page.
+    fn request(&self, only_count: bool) -> IndexRequest {
+        let (fixed, query) = (self.fixed.clone().into(), Box::new(self.wanted.clone()));
+        if only_count || !self.conditions.is_empty() {
+            let selection = Selection { conditions: self.conditions.clone(), only_count };
+            IndexRequest::SelectInQuery(fixed, query, selection)
+        } else if self.fixed.is_empty() {
+            IndexRequest::Query(query)
+        } else {
+            IndexRequest::QueryWithin(fixed, query)
+        }
+    }
+
     /// Explains to people why the query may have found nothing although rows match: by a
     /// [mismatch of types](Self::type_mismatch), or an [omission](super::Index::omission) of the index.
     pub async fn why_empty(&self) -> Option<String> {
@@ -225,33 +267,40 @@ impl QueryPages {
     /// # Errors
     /// The same as for [`Self::next`].
     pub async fn next_with_info(&mut self) -> Result<Option<Vec<(Row, EventInfo)>>, ClientError> {
+        Ok(self.page(false).await?.map(|(rows, _)| self.query.keyspace.with_info(rows)))
+    }
+
+    /// Counts the rows of the next page, whatever the page size; `None` after the last page.
+    ///
+    /// # Errors
+    /// The same as for [`Self::next`].
+    #[doc(hidden)] // for nodes
+    pub async fn count_next(&mut self) -> Result<Option<u64>, ClientError> {
+        Ok(self.page(true).await?.map(|(_, count)| count))
+    }
+
+    /// The rows of the next page, or with `only_count` their number.
+    async fn page(
+        &mut self,
+        only_count: bool,
+    ) -> Result<Option<(Vec<starling_wire::Row>, u64)>, ClientError> {
         if self.done {
             return Ok(None);
         }
-        let Query { keyspace, fixed, wanted, options } = &mut self.query;
-        check_page_size(wanted.limit)?;
-        let timeout = options.timeout.unwrap_or(keyspace.client.config.request_timeout);
+        let query = &mut self.query;
+        check_page_size(query.wanted.limit)?;
+        let timeout = query.options.timeout.unwrap_or(query.keyspace.client.config.request_timeout);
         let deadline = Deadline::after(timeout);
         let mut delay = None;
-        loop {
-            let options = Options { timeout: Some(deadline.remaining()), ..*options };
-            let query = Box::new(wanted.clone());
-            let request = if fixed.is_empty() {
-                IndexRequest::Query(query)
-            } else {
-                IndexRequest::QueryWithin(fixed.clone().into(), query)
-            };
-            match keyspace.ask_index(request, options).await {
-                Ok(IndexResponse::Page { rows, cursor }) => {
-                    self.done = cursor.is_none();
-                    wanted.cursor = cursor;
-                    wanted.freshness = Freshness::Any;
-                    return Ok(Some(keyspace.with_info(rows.0)));
-                }
+        let (rows, count, cursor) = loop {
+            let options = Options { timeout: Some(deadline.remaining()), ..query.options };
+            match query.keyspace.ask_index(query.request(only_count), options).await {
+                Ok(IndexResponse::Page { rows, cursor }) => break (rows.0, 0, cursor),
+                Ok(IndexResponse::Counted { count, cursor }) => break (Vec::new(), count, cursor),
                 Ok(IndexResponse::Behind { freshness, is_building })
                     if !deadline.remaining().is_zero() =>
                 {
-                    wanted.freshness = freshness;
+                    query.wanted.freshness = freshness;
                     delay = Some(if is_building { BUILDING } else { BEHIND });
                 }
                 Ok(IndexResponse::Behind { is_building, .. }) => {
@@ -265,7 +314,11 @@ impl QueryPages {
                 }
                 Err(error) => return Err(error),
             }
-        }
+        };
+        self.done = cursor.is_none();
+        query.wanted.cursor = cursor;
+        query.wanted.freshness = Freshness::Any;
+        Ok(Some((rows, count)))
     }
 
     /// Where the next page begins; `None` before the first page and after the last.

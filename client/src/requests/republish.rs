@@ -4,7 +4,6 @@
 //! that has changed meanwhile needs nothing, because that change is in the log.
 
 use std::future::IntoFuture;
-use std::time::Duration;
 
 use bytes::Bytes;
 use starling_wire::{
@@ -121,6 +120,7 @@ impl Republish {
     }
 
     fn write(&self, Row { key, version }: Row, info: &EventInfo, has_default_ttl: bool) -> Write {
+        let ttl = info.ttl_of_copy(&version);
         let mut attributes = version.attributes;
         attributes.headers.retain(|(name, _)| {
             name != SNAPSHOT_HEADER && name != TTL_HEADER && !is_transaction_header(name)
@@ -129,8 +129,8 @@ impl Republish {
             .attributes(attributes)
             .header(SNAPSHOT_HEADER, version.stamp.to_string())
             .if_version(version.stamp);
-        match info.time_left {
-            Some(left) => write.ttl(left.max(Duration::from_millis(1))),
+        match ttl {
+            Some(ttl) => write.ttl(ttl),
             None if has_default_ttl => write.forever(),
             None => write,
         }

@@ -5,7 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 use starling_wire::codec::Blob;
-use starling_wire::{Cursor, ErrorCode, Level, PastScan, Request, Response, ScanOrder, WireError};
+use starling_wire::{
+    Conditions, Cursor, ErrorCode, IndexRequest, IndexResponse, Level, Request, Response,
+    ScanOrder, ScanPage, Selection, WireError,
+};
 
 use super::{Handle, Options, PAGE_SIZE_DEFAULT, check_page_size, shared_options};
 use crate::error::ClientError;
@@ -22,6 +25,7 @@ pub struct Scan {
     cursor: Option<Cursor>,
     at: Option<Stamp>,
     with_deletes: bool,
+    selection: Selection,
     page_size: u32,
     options: Options,
 }
@@ -34,20 +38,6 @@ struct KeyRange {
     is_descending: bool,
 }
 
-impl KeyRange {
-    /// The part of the range that remains after this key, in the direction of the scan.
-    fn beyond(mut self, key: Option<&Blob>) -> Self {
-        match key {
-            Some(key) if self.is_descending => {
-                self.before = Some(self.before.map_or(key.clone(), |it| it.min(key.clone())));
-            }
-            Some(key) => self.from = self.from.max([key, &[0][..]].concat().into()),
-            None => {}
-        }
-        self
-    }
-}
-
 impl Scan {
     pub(crate) fn new(keyspace: Handle, prefix: Bytes) -> Self {
         Self {
@@ -57,6 +47,7 @@ impl Scan {
             cursor: None,
             at: None,
             with_deletes: false,
+            selection: Selection::default(),
             page_size: PAGE_SIZE_DEFAULT,
             options: Options::default(),
         }
@@ -77,6 +68,13 @@ impl Scan {
     /// A page fails with [`ClientError::NotKept`] if a key's history does not go back that far.
     pub fn at(mut self, stamp: Stamp) -> Self {
         self.at = Some(stamp);
+        self
+    }
+
+    /// Returns only the rows whose values meet these conditions. The nodes still read every row, so a
+    /// page may be short or empty.
+    pub fn matching(mut self, conditions: Conditions) -> Self {
+        self.selection.conditions = conditions;
         self
     }
 
@@ -134,33 +132,44 @@ impl Scan {
         Ok(all)
     }
 
+    /// Counts the rows, without fetching them.
+    ///
+    /// # Errors
+    /// The [`ClientError`] of the first page that fails.
+    pub async fn count(self) -> Result<u64, ClientError> {
+        let mut pages = self.pages();
+        let mut count = 0;
+        while let Some(rows) = pages.count_next().await? {
+            count += rows;
+        }
+        Ok(count)
+    }
+
     /// The request for the next page.
     fn request(&self) -> Request {
-        let keyspace = self.keyspace.name.clone();
-        let prefix = self.prefix.clone();
-        let limit = self.page_size;
-        let deletes = self.with_deletes;
-        let level = self.options.level;
-        let order = match self.range.clone() {
-            None => ScanOrder::ByPartition(self.cursor.clone()),
-            Some(range) => {
-                let KeyRange { from, before, is_descending: descending } =
-                    range.beyond(self.cursor.as_ref().and_then(|cursor| cursor.after.as_ref()));
-                ScanOrder::ByKey { from, before, descending }
+        let mut order = match self.range.clone() {
+            None => ScanOrder::ByPartition(None),
+            Some(KeyRange { from, before, is_descending }) => {
+                ScanOrder::ByKey { from, before, descending: is_descending }
             }
         };
-        match (self.at, order) {
-            (Some(at), order) => {
-                let scan = PastScan { at: at.into(), prefix, order, limit, deletes, level };
-                Request::ScanAt { keyspace, scan }
-            }
-            (None, ScanOrder::ByPartition(cursor)) => {
-                Request::Scan { keyspace, prefix, cursor, limit, deletes, level }
-            }
-            (None, ScanOrder::ByKey { from, before, descending }) => {
-                Request::Range { keyspace, prefix, from, before, descending, limit, deletes, level }
-            }
+        if let Some(cursor) = &self.cursor {
+            order.advance(cursor);
         }
+        let page = ScanPage {
+            at: self.at.map(Into::into),
+            prefix: self.prefix.clone(),
+            order,
+            limit: self.page_size,
+            deletes: self.with_deletes,
+            level: self.options.level,
+        };
+        let keyspace = self.keyspace.name.clone();
+        if self.selection == Selection::default() {
+            return page.into_request(keyspace);
+        }
+        let request = IndexRequest::SelectInScan(Box::new(page), self.selection.clone());
+        Request::Index { keyspace, request }
     }
 
     /// Whether `cursor` is past the scan's current position.
@@ -189,7 +198,7 @@ impl ScanPages {
     /// # Errors
     /// A [`ClientError`] if the read fails. Calling this method again retries the same page.
     pub async fn next(&mut self) -> Result<Option<Vec<Row>>, ClientError> {
-        Ok(self.page().await?.map(|rows| rows.into_iter().map(Into::into).collect()))
+        Ok(self.page(false).await?.map(|(rows, _)| rows.into_iter().map(Into::into).collect()))
     }
 
     /// Like [`Self::next`], but also returns each version's revision and expiry time.
@@ -197,22 +206,41 @@ impl ScanPages {
     /// # Errors
     /// The same as for [`Self::next`].
     pub async fn next_with_info(&mut self) -> Result<Option<Vec<(Row, EventInfo)>>, ClientError> {
-        Ok(self.page().await?.map(|rows| self.scan.keyspace.with_info(rows)))
+        Ok(self.page(false).await?.map(|(rows, _)| self.scan.keyspace.with_info(rows)))
     }
 
-    async fn page(&mut self) -> Result<Option<Vec<starling_wire::Row>>, ClientError> {
+    /// Counts the rows of the next page, whatever the page size; `None` after the last page.
+    ///
+    /// # Errors
+    /// The same as for [`Self::next`].
+    #[doc(hidden)] // for nodes
+    pub async fn count_next(&mut self) -> Result<Option<u64>, ClientError> {
+        Ok(self.page(true).await?.map(|(_, count)| count))
+    }
+
+    /// The rows of the next page, or with `only_count` their number.
+    async fn page(
+        &mut self,
+        only_count: bool,
+    ) -> Result<Option<(Vec<starling_wire::Row>, u64)>, ClientError> {
         if self.done {
             return Ok(None);
         }
+        self.scan.selection.only_count = only_count;
         let scan = &self.scan;
         check_page_size(scan.page_size)?;
         let request = scan.request();
         let partitioning = scan.keyspace.client.routing().partitioning(&scan.keyspace.name);
         let key = partitioning.and_then(|partitioning| partitioning.shared(&scan.prefix));
         let mut call = scan.keyspace.call(&request, key, scan.options);
-        let (rows, cursor) = match call.run().await? {
-            Response::Page { rows, cursor } => (rows.0, cursor),
-            Response::NotKept { oldest } => return Err(ClientError::NotKept { oldest: oldest.0 }),
+        let (rows, count, cursor) = match call.run().await? {
+            Response::Page { rows, cursor } => (rows.0, 0, cursor),
+            Response::Index(IndexResponse::Scanned { rows, count, cursor }) => {
+                (rows.0, count, cursor)
+            }
+            Response::NotKept { oldest } | Response::Index(IndexResponse::NotKept { oldest }) => {
+                return Err(ClientError::NotKept { oldest: oldest.0 });
+            }
             other => return Err(call.unexpected_response(&other)),
         };
         if cursor.as_ref().is_some_and(|cursor| !scan.advances_to(cursor)) {
@@ -222,7 +250,7 @@ impl ScanPages {
         }
         self.done = cursor.is_none();
         self.scan.cursor = cursor;
-        Ok(Some(rows))
+        Ok(Some((rows, count)))
     }
 
     /// Where the next page begins; `None` before the first page and after the last.

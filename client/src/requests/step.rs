@@ -11,11 +11,14 @@ use crate::error::ClientError;
 /// What a [`Transaction`](crate::Transaction) does to one key.
 ///
 /// Make one from a put, a delete, an append, an update or a get that is not awaited, or with
-/// [`Keyspace::check`](crate::Keyspace::check). The step keeps that request's condition, headers and
-/// time to live. Its level, timeout and request id are those of the transaction.
+/// [`Keyspace::check`](crate::Keyspace::check). The step keeps that request's condition, headers, due time
+/// and time to live. Its level, timeout and request id are those of the transaction.
 #[derive(Debug)]
 #[must_use = "a step does nothing until its transaction is awaited"]
-pub struct Step(pub(super) Result<TransactionStep, ClientError>);
+pub struct Step {
+    pub(super) wire: Result<TransactionStep, ClientError>,
+    pub(super) name: Option<String>,
+}
 
 impl Step {
     pub(super) fn new(
@@ -26,7 +29,9 @@ impl Step {
     ) -> Self {
         let keyspace = keyspace.clone();
         let operation = check_key(&key).and(operation);
-        Self(operation.map(|operation| TransactionStep { keyspace, key, condition, operation }))
+        let wire =
+            operation.map(|operation| TransactionStep { keyspace, key, condition, operation });
+        Self { wire, name: None }
     }
 
     pub(crate) fn check(keyspace: &Text, key: Bytes) -> Self {
@@ -34,10 +39,17 @@ impl Step {
     }
 
     fn with(self, condition: StepCondition) -> Self {
-        Self(self.0.and_then(|step| match step.condition {
+        let wire = self.wire.and_then(|step| match step.condition {
             StepCondition::Any => Ok(TransactionStep { condition, ..step }),
             _ => refuse(ErrorCode::OutOfBounds, "a step has at most one condition"),
-        }))
+        });
+        Self { wire, ..self }
+    }
+
+    /// Gives the step a name, by which [`RefusedStep`](crate::RefusedStep) refers to it. The name is
+    /// not sent to the nodes.
+    pub fn name(self, name: impl Into<String>) -> Self {
+        Self { name: Some(name.into()), ..self }
     }
 
     /// Refuses the transaction if the key has a value.

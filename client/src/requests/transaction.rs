@@ -122,7 +122,7 @@ pub enum TransactionError {
 
 /// The step that has refused its transaction.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("step {step} (key \"{}\" of {keyspace}): {reason}", key.escape_ascii())]
+#[error("step {} (key \"{}\" of {keyspace}): {reason}", label_of(*step, name.as_deref()), key.escape_ascii())]
 #[non_exhaustive]
 pub struct RefusedStep {
     /// Its place in the transaction, from 0.
@@ -133,6 +133,16 @@ pub struct RefusedStep {
     pub key: Bytes,
     /// Why it does not hold.
     pub reason: RefusalReason,
+    /// Its [name](Step::name), if it has one.
+    pub name: Option<String>,
+    /// The value that it has found. `None` if the key has no value, if the value has more than 1 MiB,
+    /// if the user may not read the key, or before data format 6.
+    pub found: Option<Version>,
+}
+
+/// How a message refers to a step.
+fn label_of(place: usize, name: Option<&str>) -> String {
+    name.map_or_else(|| place.to_string(), |name| format!("{name:?}"))
 }
 
 /// Why a step does not hold.
@@ -151,7 +161,13 @@ pub enum RefusalReason {
 }
 
 impl RefusedStep {
-    fn new(step: usize, asked: &TransactionStep, reason: StepRefusal) -> Self {
+    fn new(
+        step: usize,
+        asked: &TransactionStep,
+        name: Option<String>,
+        reason: StepRefusal,
+        found: Option<Version>,
+    ) -> Self {
         let update = match &asked.operation {
             StepOperation::Update(update) => &update.steps[..],
             StepOperation::Check | StepOperation::Read | StepOperation::Write(_) => &[],
@@ -164,7 +180,14 @@ impl RefusedStep {
                 RefusalReason::Rejected(Rejection::in_transaction(rejected, update))
             }
         };
-        Self { step, keyspace: asked.keyspace.0.clone(), key: asked.key.0.clone(), reason }
+        Self {
+            step,
+            keyspace: asked.keyspace.0.clone(),
+            key: asked.key.0.clone(),
+            reason,
+            name,
+            found,
+        }
     }
 }
 
@@ -236,7 +259,7 @@ impl Transaction {
     /// [`TransactionError::Refused`] if a step does not hold; [`TransactionError::Client`] if the request
     /// fails.
     pub async fn send(self) -> Result<Transacted, TransactionError> {
-        let steps = checked(self.steps)?;
+        let (steps, mut names) = checked(self.steps)?;
         let keyspace = Handle::new(self.client, steps[0].keyspace.0.clone());
         let key = steps[0].key.clone();
         let writes = steps.iter().any(|step| step.events() > 0);
@@ -249,35 +272,38 @@ impl Transaction {
         if writes {
             call = call.changes_something();
         }
-        match call.run().await? {
+        let (step, reason, found) = match call.run().await? {
             Response::Transacted { steps: outcomes } if outcomes.len() == steps.len() => {
                 let now_ms = keyspace.client.time_ms();
                 let steps = outcomes.0.into_iter().map(|it| StepResult::new(it, now_ms)).collect();
                 let request = self.label.unwrap_or(call.id());
-                Ok(Transacted { steps, request, attempts: call.attempts() })
+                return Ok(Transacted { steps, request, attempts: call.attempts() });
             }
             Response::TransactionRefused { step, reason } if usize::from(step) < steps.len() => {
-                let step = usize::from(step);
-                Err(TransactionError::Refused(Box::new(RefusedStep::new(
-                    step,
-                    &steps[step],
-                    reason,
-                ))))
+                (usize::from(step), reason, None)
             }
-            other => Err(call.unexpected_response(&other).into()),
-        }
+            Response::TransactionRefusedFor { step, reason, found }
+                if usize::from(step) < steps.len() =>
+            {
+                (usize::from(step), reason, Some(Version::from(*found)))
+            }
+            other => return Err(call.unexpected_response(&other).into()),
+        };
+        let refused = RefusedStep::new(step, &steps[step], names[step].take(), reason, found);
+        Err(TransactionError::Refused(Box::new(refused)))
     }
 }
 
-/// The steps as they are sent, unless every node would refuse them.
-fn checked(steps: Vec<Step>) -> Result<Vec<TransactionStep>, ClientError> {
-    let in_step = |(place, step): (usize, Step)| match step.0 {
+/// The steps as they are sent, and their names. Fails if every node would refuse them.
+fn checked(steps: Vec<Step>) -> Result<(Vec<TransactionStep>, Vec<Option<String>>), ClientError> {
+    let in_step = |(place, Step { wire, name })| match wire {
         Err(ClientError::Refused(WireError { code, message })) => {
-            refuse(code, format!("step {place}: {}", message.as_str()))
+            refuse(code, format!("step {}: {}", label_of(place, name.as_deref()), message.as_str()))
         }
-        other => other,
+        other => Ok((other?, name)),
     };
-    let steps = steps.into_iter().enumerate().map(in_step).collect::<Result<Vec<_>, _>>()?;
+    let (steps, names): (Vec<_>, Vec<_>) =
+        steps.into_iter().enumerate().map(in_step).collect::<Result<_, _>>()?;
     let events: usize = steps.iter().map(TransactionStep::events).sum();
     if !(1..=TRANSACTION_STEPS_MAX).contains(&steps.len()) || APPEND_EVENTS_MAX < events {
         let problem = "a transaction has 1 to 100 steps, and writes at most 1,024 events";
@@ -287,7 +313,7 @@ fn checked(steps: Vec<Step>) -> Result<Vec<TransactionStep>, ClientError> {
         let problem = "a transaction has at most 1 MiB, with its keys and headers: split it";
         return refuse(ErrorCode::PayloadTooLarge, problem);
     }
-    Ok(steps)
+    Ok((steps, names))
 }
 
 impl IntoFuture for Transaction {

@@ -3,14 +3,15 @@
 use std::fmt::Display;
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 use starling_wire::codec::Blob;
 use starling_wire::{
-    APPEND_BYTES_MAX, Attributes, ErrorCode, KEY_SIZE_MAX, Level, Operator, Request, RequestId,
-    Response, StepCondition, StepOperation, Ttl, UPDATE_STEPS_MAX, UpdateRequest, UpdateStep,
+    APPEND_BYTES_MAX, Attributes, DueTime, ErrorCode, KEY_SIZE_MAX, Level, Operator, Request,
+    RequestId, Response, StepCondition, StepOperation, Ttl, UPDATE_STEPS_MAX, UpdateRequest,
+    UpdateStep,
 };
 
 use super::{
@@ -18,7 +19,7 @@ use super::{
     refuse, shared_options,
 };
 use crate::error::ClientError;
-use crate::ttl;
+use crate::{due, ttl};
 
 /// Changes to the JSON object of a key, which are applied atomically and exactly once (G23 in
 /// `GUARANTEES.md`). Await the update to send it.
@@ -33,6 +34,7 @@ pub struct Update {
     key: Blob,
     steps: Vec<UpdateStep>,
     ttl: Option<Ttl>,
+    due: Option<DueTime>,
     version: Option<Stamp>,
     name: Option<RequestId>,
     /// An earlier request used this id.
@@ -66,6 +68,7 @@ impl Update {
             key: key.into(),
             steps: Vec::new(),
             ttl: None,
+            due: None,
             version: None,
             name: None,
             repeated: false,
@@ -169,6 +172,19 @@ impl Update {
         self
     }
 
+    /// Makes the value due after this time: see [`Write::due_in`](crate::Write::due_in). Without this,
+    /// a value that is due later keeps its due time.
+    pub fn due_in(mut self, delay: Duration) -> Self {
+        self.due = Some(due::after(delay));
+        self
+    }
+
+    /// Like [`Self::due_in`], for a time by the cluster's clock.
+    pub fn due_at(mut self, time: SystemTime) -> Self {
+        self.due = Some(due::at(time));
+        self
+    }
+
     /// Repeats an update that failed with [`ClientError::Unknown`]. If the first attempt took
     /// effect, the repeat returns its result.
     pub fn repeating(mut self, request: RequestId) -> Self {
@@ -259,6 +275,9 @@ impl Update {
         let mut attributes = Attributes { headers, produced_ms: None };
         if let Some(ttl) = self.ttl {
             ttl::set(&mut attributes, ttl)?;
+        }
+        if let Some(due) = self.due {
+            due::set(&mut attributes, due)?;
         }
         let update = UpdateRequest {
             steps: self.steps.clone().into(),

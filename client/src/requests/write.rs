@@ -7,7 +7,8 @@ use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
 use starling_wire::codec::Blob;
 use starling_wire::{
-    Action, Attributes, Condition, Durability, ErrorCode, Level, Request, RequestId, Response, Ttl,
+    Action, Attributes, Condition, DueTime, Durability, ErrorCode, Level, Request, RequestId,
+    Response, Ttl,
 };
 
 use super::{
@@ -16,7 +17,7 @@ use super::{
 };
 use crate::error::ClientError;
 use crate::event::Written;
-use crate::ttl;
+use crate::{due, ttl};
 
 /// A put or a delete. Await it to send it.
 #[derive(Clone, Debug)]
@@ -28,6 +29,7 @@ pub struct Write {
     payload: Bytes,
     attributes: Attributes,
     ttl: Option<Ttl>,
+    due: Option<DueTime>,
     durability: Option<Durability>,
     condition: Option<Condition>,
     name: Option<RequestId>,
@@ -57,6 +59,7 @@ impl Write {
             payload,
             attributes: Attributes::default(),
             ttl: None,
+            due: None,
             durability: None,
             condition: None,
             name: None,
@@ -105,6 +108,34 @@ impl Write {
     pub fn forever(mut self) -> Self {
         self.ttl = Some(Ttl::Forever);
         self
+    }
+
+    /// Makes the value of a put due after this time, up to 36,500 days (G30 in `GUARANTEES.md`). The
+    /// value is stored at once, but [queues](crate::Queue) hand it out only then, unless the key is
+    /// written again before. Its time to live counts from then.
+    ///
+    /// The value may have at most 1 MiB. Due times need data format 6, and do not work in a topic.
+    pub fn due_in(mut self, delay: Duration) -> Self {
+        self.due = Some(due::after(delay));
+        self
+    }
+
+    /// Like [`Self::due_in`], for a time by the cluster's clock. If it has passed, the value is due now.
+    pub fn due_at(mut self, time: SystemTime) -> Self {
+        self.due = Some(due::at(time));
+        self
+    }
+
+    /// Adds the headers for the time to live and the due time.
+    fn add_times(&mut self) -> Result<(), ClientError> {
+        if self.action != Action::Put && self.ttl.is_some() {
+            return refuse(ErrorCode::Malformed, "only a put has a time to live");
+        }
+        if self.action != Action::Put && self.due.is_some() {
+            return refuse(ErrorCode::Malformed, "only a put can be due later");
+        }
+        self.ttl.map_or(Ok(()), |ttl| ttl::set(&mut self.attributes, ttl))?;
+        self.due.map_or(Ok(()), |due| due::set(&mut self.attributes, due))
     }
 
     /// Sets when a replica acknowledges the write. Default: the durability of the keyspace.
@@ -173,11 +204,7 @@ impl Write {
     /// As [`Self::send`].
     pub async fn send_for_receipt(mut self) -> Result<Receipt, ClientError> {
         check_key(&self.key)?;
-        match self.ttl {
-            Some(ttl) if self.action == Action::Put => ttl::set(&mut self.attributes, ttl)?,
-            Some(_) => return refuse(ErrorCode::Malformed, "only a put has a time to live"),
-            None => {}
-        }
+        self.add_times()?;
         let limit = self.keyspace.client.routing().topology().payload_size_max;
         if self.payload.len() as u64 > limit {
             let problem = format!(
@@ -216,24 +243,20 @@ impl Write {
 }
 
 impl From<Write> for Step {
-    fn from(write: Write) -> Self {
+    fn from(mut write: Write) -> Self {
+        let has_times = write.add_times();
         let append = Append::new(write.keyspace, write.key.0);
         let append = match write.condition {
             None => append,
             Some(Condition::Absent) => append.expect(None),
             Some(Condition::Version(stamp)) => append.expect(stamp.0),
         };
-        let mut attributes = write.attributes;
-        let has_ttl = match write.ttl {
-            Some(ttl) if write.action == Action::Put => ttl::set(&mut attributes, ttl),
-            Some(_) => refuse(ErrorCode::Malformed, "only a put has a time to live"),
-            None => Ok(()),
-        };
+        let attributes = write.attributes;
         let step = Self::from(match write.action {
             Action::Put => append.event_with(write.payload, attributes),
             Action::Delete => append.delete_with(attributes),
         });
-        Self(has_ttl.and(step.0))
+        Self { wire: has_times.and(step.wire), ..step }
     }
 }
 

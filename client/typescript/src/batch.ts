@@ -18,9 +18,9 @@ export type Result<T> = T extends { action: "get" } ? Row | undefined : Written;
 type Outcome = (Problem | ((Fields | Written) & { status: number })) & { differs?: true };
 
 function encode(operation: Operation): object {
-  const { action, key, value, headers, ttl, ifAbsent, ifVersion, ...rest } = operation as Put;
+  const { action, key, value, headers, ttl, due, ifAbsent, ifVersion, ...rest } = operation as Put;
   checkOptions(rest);
-  const event = action === "put" && new Event(value, { headers, ttl }).encode();
+  const event = action === "put" && new Event(value, { headers, ttl, due }).encode();
   return { action, key: toJson(key), ...event, if_absent: ifAbsent, if_version: ifVersion };
 }
 

@@ -21,7 +21,7 @@ const TICK_MS_MAX = 1000;
 const STALLED = 0.25;
 
 export interface Verdict {
-  verdict: "ack" | "retry" | "give_up" | "extend" | "release";
+  verdict: "ack" | "retry" | "postpone" | "give_up" | "extend" | "release";
   error?: string;
   delay_ms?: number;
   lease_ms?: number;

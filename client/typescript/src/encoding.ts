@@ -12,6 +12,8 @@ export type EventHeaders = Record<string, Key | null> | Iterable<readonly [strin
 export type Level = "any" | "one" | "two" | "quorum" | "all" | number;
 /** A time to live in milliseconds, or "forever" for a value that does not expire. */
 export type Ttl = number | "forever";
+/** When a value is due: after a delay in milliseconds, or at a time. */
+export type Due = number | Date;
 /** A stamp, a time, or an age such as "5m". */
 export type When = string | Date;
 export type JsonBytes = string | { base64: string };
@@ -81,6 +83,14 @@ export function headersJson(headers: EventHeaders = []): [string, JsonBytes | nu
 export const ascii = (value: unknown): string => JSON.stringify(value).replace(/[^ -~]/g, (it) => `\\u${it.charCodeAt(0).toString(16).padStart(4, "0")}`);
 export const ttlText = (ttl?: Ttl): string | undefined => (typeof ttl === "number" ? `${Math.ceil(ttl)}ms` : ttl);
 export const tag = (stamp?: string): string | undefined => (stamp === undefined ? undefined : `"${stamp}"`);
+
+export function dueText(due?: Due): string | undefined {
+  if (due === undefined) return undefined;
+  if (due instanceof Date) return due.toISOString();
+  if (!Number.isFinite(due)) throw new TypeError("expected milliseconds or a Date as the due time");
+  // A delay that was computed from a time in the past means now.
+  return `${Math.max(0, Math.ceil(due))}ms`;
+}
 
 const renamed = (fields: object, part: RegExp, to: (part: string) => string): object =>
   Object.fromEntries(Object.entries(fields).map(([name, value]) => [name.replace(part, to), value]));

@@ -1,6 +1,7 @@
 // The errors, classified by what the caller should do: see G2 in GUARANTEES.md.
 
 import { type JsonBytes, keyText } from "./encoding.js";
+import { type Fields, Row } from "./rows.js";
 
 /** What an error means for the caller: whether the request may have taken effect, and whether a retry can help. */
 export type Kind = "nothing_happened" | "unknown" | "change_request" | "try_elsewhere";
@@ -19,7 +20,12 @@ export interface Problem {
   keys?: number;
   /** The step that has refused its transaction. */
   step?: number;
+  /** The name of that step, and the value of its key. */
+  name?: string;
+  found?: Omit<Fields, "key">;
 }
+
+const foundIn = ({ found, key }: Partial<Problem>): Row | undefined => (found && key ? new Row({ ...found, key }) : undefined);
 
 const REJECTIONS = ["NotJson", "NotObject", "NotNumber", "NotArray", "Overflow", "BelowMinimum", "AboveMaximum", "TooLarge", "ConditionFailed"];
 
@@ -73,20 +79,26 @@ export class Conflict extends Refused {
   readonly revision?: number;
   /** In a transaction, the place of the step with that condition, from 0. */
   readonly step?: number;
+  /** The `name` that the program gave that step. */
+  readonly stepName?: string;
+  /** In a transaction, the value of `key`. Undefined if the key has none, or if the user may not read it. */
+  readonly found?: Row;
 
-  constructor({ detail, code, key, newest, revision, step }: Problem) {
+  constructor({ detail, code, key, newest, revision, step, name, found }: Problem) {
     super(detail, code);
     this.key = key && keyText(key);
     this.newest = newest;
     this.revision = revision;
     this.step = step;
+    this.stepName = name;
+    this.found = foundIn({ found, key });
   }
 }
 
 /** An update cannot be applied to the current value, for example because it would violate `min` or `max`. */
 export class Rejected extends Refused {
-  /** In a transaction, `step` is the place of that update, from 0. */
-  constructor(message: string, code?: string, readonly step?: number) {
+  /** In a transaction, `step` is the place of that update, from 0. `stepName` and `found` are as in a `Conflict`. */
+  constructor(message: string, code?: string, readonly step?: number, readonly stepName?: string, readonly found?: Row) {
     super(message, code);
   }
 }
@@ -133,5 +145,5 @@ export function errorOf(problem: Problem): Refused | Unavailable {
   const { status, detail, code } = problem;
   if (isTransient(status)) return new Unavailable(detail, code);
   if (status === 412) return new Conflict(problem);
-  return REJECTIONS.includes(code ?? "") ? new Rejected(detail, code, problem.step) : new Refused(detail, code);
+  return REJECTIONS.includes(code ?? "") ? new Rejected(detail, code, problem.step, problem.name, foundIn(problem)) : new Refused(detail, code);
 }

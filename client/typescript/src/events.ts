@@ -1,22 +1,28 @@
 // The parts of appends.
 
-import { type EventHeaders, type Key, type Ttl, type Value, checkOptions, headersJson, toJson, ttlText, valueBytes } from "./encoding.js";
+import { type Due, type EventHeaders, type Key, type Ttl, type Value, checkOptions, dueText, headersJson, toJson, ttlText, valueBytes } from "./encoding.js";
 
 export interface EventOptions {
   /** Headers that readers get with the value. */
   headers?: EventHeaders;
   /** How long until the value expires. Default: the keyspace's time to live. */
   ttl?: Ttl;
+  /**
+   * The value is stored at once, but queues hand it out only at this time, unless the key is written again before. Its
+   * time to live counts from then.
+   */
+  due?: Due;
 }
 
-/** An event of an append, for a value that needs headers or a time to live. */
+/** An event of an append, for a value that needs headers, a time to live or a due time. */
 export class Event {
   constructor(readonly value: Value, readonly options: EventOptions = {}) {
-    checkOptions(options, "headers", "ttl");
+    checkOptions(options, "headers", "ttl", "due");
   }
 
   encode(): object {
-    return { action: "put", payload: toJson(valueBytes(this.value)), headers: headersJson(this.options.headers), ttl: ttlText(this.options.ttl) };
+    const { headers, ttl, due } = this.options;
+    return { action: "put", payload: toJson(valueBytes(this.value)), headers: headersJson(headers), ttl: ttlText(ttl), due: dueText(due) };
   }
 }
 

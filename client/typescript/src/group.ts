@@ -34,6 +34,8 @@ export interface GroupOptions {
   autoCommit?: boolean;
   /** Whether each write comes as exactly one event, even if it was retried or arrived after a newer write of its key. */
   once?: boolean;
+  /** Whether each event has the value that its key had before. */
+  previous?: boolean;
   /** Called if some events are no longer kept, after which the member continues. Without it, the member throws `Gap`. */
   onGap?: OnGap;
   signal?: AbortSignal;
@@ -62,7 +64,7 @@ export class Member implements AsyncIterable<Change> {
   readonly #slowEvents = new Map<string, number>();
 
   constructor(cluster: Cluster, keyspace: string, name: string, options: GroupOptions) {
-    checkOptions(options, "start", "instance", "session", "rebalance", "eventTimeout", "autoCommit", "once", "onGap", "signal");
+    checkOptions(options, "start", "instance", "session", "rebalance", "eventTimeout", "autoCommit", "once", "previous", "onGap", "signal");
     if (!((options.eventTimeout ?? 1) > 0)) throw new TypeError("eventTimeout must be positive");
     this.#group = { cluster, keyspace, path: `groups/${segment(name)}`, session: options.session ?? 10_000, autoCommit: options.autoCommit ?? true };
     this.#options = options;
@@ -209,7 +211,7 @@ export class Member implements AsyncIterable<Change> {
 
   async *#read(generation: Generation, size: number): AsyncGenerator<Change[]> {
     if (!(await this.#mayRead(generation))) return;
-    const query = { from: generation.delivered, partition: generation.partitions.join(), follow: true };
+    const query = { from: generation.delivered, partition: generation.partitions.join(), follow: true, previous: this.#options.previous || undefined };
     for await (const lines of read(this.#group.cluster, `keyspaces/${segment(this.#group.keyspace)}`, query, this.#options)) {
       let batch: Change[] = [];
       for (const line of lines.length > 0 ? lines : [{}]) {

@@ -101,6 +101,13 @@ export class Job extends Change {
     await this.#end({ ...failure("retry", textOf(error)), delay_ms: delay === undefined ? undefined : Math.ceil(delay) });
   }
 
+  /** Lets the job come again after `delay` milliseconds, at most 7 days, without using up an attempt. */
+  async postpone({ delay, ...rest }: { delay: number }): Promise<void> {
+    checkOptions(rest);
+    if (!Number.isFinite(delay)) throw new TypeError("expected { delay }, in milliseconds");
+    await this.#end({ verdict: "postpone", delay_ms: Math.max(0, Math.ceil(delay)) });
+  }
+
   /** Makes the job a dead letter now. */
   async giveUp(error = ""): Promise<void> {
     await this.#end(failure("give_up", textOf(error)));

@@ -4,7 +4,7 @@ import { type Operation, type Result, runBatch } from "./batch.js";
 import { type Call, type RequestOptions, named } from "./call.js";
 import { isChange, read, reportGap } from "./changes.js";
 import type { Cluster } from "./cluster.js";
-import { type Key, type Query, type Value, ascii, checkOptions, checkedKey, headersJson, segment, tag, ttlText, valueBytes } from "./encoding.js";
+import { type Key, type Query, type Value, ascii, checkOptions, checkedKey, dueText, headersJson, segment, tag, ttlText, valueBytes } from "./encoding.js";
 import { eraseKeys, erasePrefix } from "./erasing.js";
 import { Refused, Unavailable, isAbsent } from "./errors.js";
 import { type Part, encodePart } from "./events.js";
@@ -49,8 +49,8 @@ export class Keyspace {
    * Sets the value of a key. Bytes and text are stored as they are, and other values as JSON. Throws `Conflict` if
    * `ifAbsent` or `ifVersion` does not hold.
    */
-  async put(key: Key, value: Value | bigint, { headers, ttl, ifAbsent, ifVersion, level, durability, ...rest }: options.PutOptions = {}): Promise<Written> {
-    const call = this.#write("PUT", "keys", { key: checkedKey(key), level, durability }, rest, valueBytes(value));
+  async put(key: Key, value: Value | bigint, { headers, ttl, due, ifAbsent, ifVersion, level, durability, ...rest }: options.PutOptions = {}): Promise<Written> {
+    const call = this.#write("PUT", "keys", { key: checkedKey(key), due: dueText(due), level, durability }, rest, valueBytes(value));
     call.headers = {
       "if-match": tag(ifVersion),
       "if-none-match": ifAbsent ? "*" : undefined,
@@ -80,10 +80,10 @@ export class Keyspace {
    * Changes fields of a JSON value atomically, and returns the new value. Throws `Rejected` if the update cannot be
    * applied, for example because of a bound or `ifEqual`, and `Conflict` if `ifExists` or `ifVersion` does not hold.
    */
-  async update(key: Key, { merge, add, min, max, ttl, ifExists, ifVersion, ...others }: options.UpdateOptions): Promise<Updated> {
+  async update(key: Key, { merge, add, min, max, ttl, due, ifExists, ifVersion, ...others }: options.UpdateOptions): Promise<Updated> {
     if (ifExists && ifVersion !== undefined) throw new TypeError("expected either ifExists or ifVersion");
     const { changes, rest } = takeChanges(others);
-    const query = { key: checkedKey(key), add: amounts(add), min: amounts(min), max: amounts(max), changes: changes && true };
+    const query = { key: checkedKey(key), add: amounts(add), min: amounts(min), max: amounts(max), due: dueText(due), changes: changes && true };
     const call = this.#write("PATCH", "keys", query, rest, changes ? stringify({ merge, ...changes }) : merge && stringify(merge));
     call.headers = { "if-match": ifExists ? "*" : tag(ifVersion), "starling-ttl": ttlText(ttl) };
     const { response, text } = await this.#cluster.request(call);
@@ -142,6 +142,11 @@ export class Keyspace {
     return pages.page(this.#cluster, this.#path, pages.scan(prefix, settings));
   }
 
+  /** Returns the number of rows that `scan` would yield, without fetching them. */
+  async scanCount(prefix: Key = "", settings?: options.ScanOptions): Promise<number> {
+    return pages.count(this.#cluster, this.#path, pages.scan(prefix, settings));
+  }
+
   /**
    * Yields the rows whose indexed field equals a value or lies within bounds, in the order of that field. Call it as
    * `query(index, { equalTo })` or `query(index, { gte, lte })`.
@@ -158,13 +163,18 @@ export class Keyspace {
     return pages.page(this.#cluster, this.#path, pages.query(index, wanted, more));
   }
 
+  /** Returns the number of rows that `query` would yield, without fetching them. */
+  async queryCount(index: string, wanted: options.Scalar | readonly options.Scalar[] | options.QueryOptions, more?: options.QueryOptions): Promise<number> {
+    return pages.count(this.#cluster, this.#path, pages.query(index, wanted, more));
+  }
+
   /**
    * Yields the events of all keys, each once, in the order of its partition's log. Throws `Gap` if some events are no
    * longer kept, unless `onGap` is given.
    */
-  async *changes({ start, follow = true, prefix, partitions, only, hidden, once, onCaughtUp, onGap, signal, ...rest }: options.ChangesOptions = {}): AsyncGenerator<Change> {
+  async *changes({ start, follow = true, prefix, partitions, only, hidden, once, previous, onCaughtUp, onGap, signal, ...rest }: options.ChangesOptions = {}): AsyncGenerator<Change> {
     checkOptions(rest);
-    for await (const lines of read(this.#cluster, this.#path, { from: start, follow, prefix, partition: partitions?.join(), only, hidden }, { once, signal })) {
+    for await (const lines of read(this.#cluster, this.#path, { from: start, follow, prefix, partition: partitions?.join(), only, hidden, previous: previous || undefined }, { once, signal })) {
       for (const line of lines) {
         signal?.throwIfAborted();
         if (line.gap) await reportGap(line.gap, line.cursor, onGap);

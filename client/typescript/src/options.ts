@@ -2,7 +2,7 @@
 
 import type { RequestOptions } from "./call.js";
 import type { OnGap } from "./changes.js";
-import type { Key, Level, Ttl, When } from "./encoding.js";
+import type { Due, Key, Level, Ttl, When } from "./encoding.js";
 import type { EventOptions, Part } from "./events.js";
 import type { Decimal } from "./numbers.js";
 
@@ -80,10 +80,37 @@ export interface UpdateOptions extends WriteOptions, FieldOptions {
   max?: Amounts;
   /** How long until the value expires. Default: the value keeps its expiry time. */
   ttl?: Ttl;
+  /** When the value is due. Default: a value that is due later keeps its time. */
+  due?: Due;
   /** Requires that the key has a value. Otherwise a key without one starts from `{}`. */
   ifExists?: boolean;
   /** Requires that the key's newest event has this stamp. */
   ifVersion?: string;
+}
+
+/** Conditions on the fields of a JSON value, all of which must hold. */
+export interface Conditions {
+  /** The values that fields must have. A missing field counts as null. */
+  ifEqual?: Record<string, unknown>;
+  /** The values that fields must not have. */
+  ifNotEqual?: Record<string, unknown>;
+  /** Inclusive lower bounds, which only numbers meet. */
+  min?: Amounts;
+  /** Inclusive upper bounds, which only numbers meet. */
+  max?: Amounts;
+}
+
+/** Which events are the jobs of a queue. An event must meet every part. The `Conditions` are about the value after it. */
+export interface Filter extends Conditions {
+  prefix?: Key;
+  kinds?: readonly ("put" | "delete" | "expire" | "erase")[];
+  /** Values of fields that the key has after the event, and did not have before. */
+  became?: Record<string, unknown>;
+  /** Like `ifEqual`, for the value before the event. The next three are like the other conditions. */
+  was?: Record<string, unknown>;
+  wasNot?: Record<string, unknown>;
+  wasMin?: Amounts;
+  wasMax?: Amounts;
 }
 
 /** The options of reads that fetch their rows page by page. The timeout applies to each page. */
@@ -106,7 +133,7 @@ export interface HistoryOptions extends PageOptions {
   level?: Level;
 }
 
-export interface ScanOptions extends PageOptions {
+export interface ScanOptions extends PageOptions, Conditions {
   /** Only this key and greater keys. */
   gte?: Key;
   /** Only keys that are less than this one. */
@@ -116,7 +143,7 @@ export interface ScanOptions extends PageOptions {
   level?: Level;
 }
 
-export interface QueryOptions extends PageOptions {
+export interface QueryOptions extends PageOptions, Conditions {
   /**
    * The value to look for. In an index of several fields, the value of the first field or an array with those of the
    * first fields; the bounds are then about the next one. Anything else throws a `TypeError`, even `undefined`.
@@ -145,6 +172,8 @@ export interface ChangesOptions {
    * last event of a key is then not always its value.
    */
   once?: boolean;
+  /** Whether each change has the value that its key had before. */
+  previous?: boolean;
   /** Called once, when the stream first reaches the end of the logs. */
   onCaughtUp?: () => unknown;
   /** Called if some events are no longer kept, after which the loop continues. Without it, the loop throws `Gap`. */

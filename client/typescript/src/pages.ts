@@ -7,6 +7,7 @@ import { Refused, Unavailable } from "./errors.js";
 import { Decimal, stringify } from "./numbers.js";
 import type { HistoryOptions, PageOptions, QueryOptions, Scalar, ScanOptions } from "./options.js";
 import { type Fields, type Index, type Page, Row } from "./rows.js";
+import { takeConditions } from "./selection.js";
 
 /** How long a query spends after its timeout on finding the cause. */
 const DIAGNOSIS_MS = 500;
@@ -35,8 +36,9 @@ export function history(key: Key, { after, since, until, fromRevision, descendin
   return { path: "history", query, options, shared: { key: toJson(key) } };
 }
 
-export function scan(prefix: Key, { gte, lt, at, descending, level, ...options }: ScanOptions = {}): Listing {
-  return { path: "keys", query: { prefix: checkedKey(prefix), from: gte, before: lt, at, descending, level }, options };
+export function scan(prefix: Key, { gte, lt, at, descending, level, ...others }: ScanOptions = {}): Listing {
+  const { where, rest: options } = takeConditions(others);
+  return { path: "keys", query: { prefix: checkedKey(prefix), from: gte, before: lt, at, descending, level, where }, options };
 }
 
 const isBounds = (wanted: unknown): wanted is QueryOptions =>
@@ -57,12 +59,13 @@ export function query(index: string, wanted: Scalar | readonly Scalar[] | QueryO
   const isValue = !isBounds(wanted) || (more !== undefined && Object.keys(wanted).length === 0);
   const all: QueryOptions = isValue ? { ...more } : { ...wanted, ...more };
   if (isValue && "equalTo" in all) throw new TypeError("expected either a value or equalTo");
-  const { equalTo, gte, gt, lte, lt, descending, wait, ...options } = all;
+  const { equalTo, gte, gt, lte, lt, descending, wait, ...others } = all;
+  const { where, rest: options } = takeConditions(others);
   const value = isValue ? valuesOf(wanted as Scalar) : "equalTo" in all ? valuesOf(equalTo) : undefined;
-  const listing: Listing = { path: `indexes/${segment(index)}/keys`, query: { value, ...bounds(all), descending, wait }, options, index };
+  const listing: Listing = { path: `indexes/${segment(index)}/keys`, query: { value, ...bounds(all), descending, wait, where }, options, index };
   // In an index of one field, a single value is the range from itself to itself, and a bound replaces one end of that.
   if (isScalar(wanted) && [gte, gt, lte, lt].some((bound) => bound !== undefined)) {
-    listing.forOneField = { ...bounds({ gte: wanted as Scalar, lte: wanted as Scalar, ...more }), descending, wait };
+    listing.forOneField = { ...bounds({ gte: wanted as Scalar, lte: wanted as Scalar, ...more }), descending, wait, where };
   }
   return listing;
 }
@@ -82,32 +85,49 @@ async function explain(cluster: Cluster, keyspace: string, { index, query }: Lis
   return lag && query.wait !== false ? new Unavailable(`the index "${index}" is behind: try again, or do not wait`, "IndexBehind") : error;
 }
 
-/** Reads the first page from `cursor` on that has rows, or else the last one. */
-export async function page(cluster: Cluster, keyspace: string, listing: Listing, cursor = listing.options.cursor): Promise<Page> {
+/** A page as a node sends it. */
+interface Answer {
+  keys?: Fields[];
+  versions?: Fields[];
+  count?: number;
+  cursor: string | null;
+  note?: string;
+}
+
+async function ask(cluster: Cluster, keyspace: string, listing: Listing, more: Query): Promise<Answer> {
+  const { pageSize, timeout, signal, ...rest } = listing.options;
+  checkOptions(rest, "cursor");
   try {
-    return await readPage(cluster, keyspace, listing, cursor);
+    return await cluster.json<Answer>({ path: `${keyspace}/${listing.path}`, query: { ...listing.query, limit: pageSize, ...more }, answer: "slow", timeout, signal });
   } catch (error) {
-    if (!(error instanceof Refused && listing.forOneField && (await hasOneField(cluster, keyspace, listing)))) throw error;
+    if (!(error instanceof Refused && listing.forOneField && (await hasOneField(cluster, keyspace, listing)))) throw await explain(cluster, keyspace, listing, error, { signal });
     // Later pages of this listing need not be refused first.
     listing.query = listing.forOneField;
     listing.forOneField = undefined;
-    return readPage(cluster, keyspace, listing, cursor);
+    return ask(cluster, keyspace, listing, more);
   }
 }
 
-async function readPage(cluster: Cluster, keyspace: string, listing: Listing, cursor?: string): Promise<Page> {
-  const { pageSize, timeout, signal, ...rest } = listing.options;
-  checkOptions(rest, "cursor");
+/** Reads the first page from `cursor` on that has rows, or else the last one. */
+export async function page(cluster: Cluster, keyspace: string, listing: Listing, cursor = listing.options.cursor): Promise<Page> {
   for (;;) {
-    const query = { ...listing.query, limit: pageSize, cursor: cursor ?? undefined };
-    const answer = await cluster.json<{ keys?: Fields[]; versions?: Fields[]; cursor: string | null; note?: string }>({ path: `${keyspace}/${listing.path}`, query, answer: "slow", timeout, signal }).catch(async (error) => {
-      throw await explain(cluster, keyspace, listing, error, { signal });
-    });
+    const answer = await ask(cluster, keyspace, listing, { cursor: cursor ?? undefined });
     if (answer.note) cluster.warn(`index "${listing.index}": ${answer.note}`);
     const rows = (answer.keys ?? answer.versions ?? []).map((row) => new Row(Object.assign(row, listing.shared)));
     cursor = answer.cursor ?? undefined;
     if (rows.length > 0 || cursor === undefined) return { rows, cursor };
   }
+}
+
+export async function count(cluster: Cluster, keyspace: string, listing: Listing): Promise<number> {
+  let total = 0;
+  let cursor = listing.options.cursor;
+  do {
+    const answer = await ask(cluster, keyspace, listing, { count: true, cursor });
+    total += answer.count ?? 0;
+    cursor = answer.cursor ?? undefined;
+  } while (cursor !== undefined);
+  return total;
 }
 
 export async function* rows(cluster: Cluster, keyspace: string, listing: Listing): AsyncGenerator<Row> {

@@ -3,13 +3,15 @@
 import { type Call, type RequestOptions, named } from "./call.js";
 import { ACK, Keeper, RELEASE, Verdicts, batches, failure } from "./claims.js";
 import type { Cluster } from "./cluster.js";
-import { type JsonBytes, type When, camelCased, checkOptions, keyText, segment, snakeCased } from "./encoding.js";
+import { type JsonBytes, type Query, type When, camelCased, checkOptions, keyText, segment, snakeCased, toJson } from "./encoding.js";
 import { OutcomeUnknown, isOutage } from "./errors.js";
 import { Gate } from "./gate.js";
 import { Job, type JobFields, claimOf } from "./job.js";
-import { stringify } from "./numbers.js";
-import { type DeadLetter, type Fields, type QueueInfo, type QueueSettings, Row } from "./rows.js";
+import { parse, stringify } from "./numbers.js";
+import type { Filter } from "./options.js";
+import { type DeadLetter, type Fields, type OpenJob, type QueueInfo, type QueueSettings, Row } from "./rows.js";
 import { Runner } from "./runner.js";
+import { filterJson } from "./selection.js";
 import { Worker } from "./serving.js";
 import { now } from "./waiting.js";
 
@@ -23,7 +25,13 @@ const POLL_MARGIN_MS = 2000;
 /** How long a worker that ends with the backlog waits for jobs, before it looks at the backlog. */
 const EMPTY_POLL_MS = 250;
 
-export interface QueueOptions {
+/**
+ * The queue is created with the parts of the `Filter`. A filter never changes: if the queue exists with another one,
+ * requests for jobs throw `Refused`.
+ */
+export interface QueueOptions extends Filter {
+  /** Whether each job has the value that its key had before. */
+  previous?: boolean;
   /** A job that has no verdict this many milliseconds after it was received has failed, and is retried. Default: 10 min. */
   jobTimeout?: number;
   /** Ends loops, `run` and `receive` by throwing its reason. `run` first releases its running jobs. */
@@ -38,11 +46,16 @@ export interface RunOptions {
 }
 
 type Place = Pick<DeadLetter, "partition" | "offset">;
+type JobName = Pick<OpenJob, "partition" | "offset" | "key">;
+type OpenJobFields = Omit<OpenJob, "key" | "until"> & { key: JsonBytes | null; until: string };
 type LetterFields = Omit<DeadLetter, "key" | "died" | "inLog" | "event"> & { key: JsonBytes; died: string; in_log: boolean; event: Fields | null };
 
 function checkConcurrency(concurrency: number): void {
   if (!(concurrency >= 1)) throw new TypeError("concurrency must be at least 1");
 }
+
+/** How a request names a job. One that is due later has only its key. */
+const nameOf = ({ partition, offset, key }: JobName): object => (typeof offset !== "number" && key !== undefined ? { key: toJson(key) } : { partition, offset });
 
 const described = (info: QueueInfo): QueueInfo => ({ ...info, settings: camelCased(info.settings) });
 
@@ -58,12 +71,17 @@ export class Queue implements AsyncIterable<Job> {
   readonly #verdicts: Verdicts;
   readonly #jobTimeout: number;
   readonly #signal?: AbortSignal;
+  readonly #withPrevious: boolean;
+  /** The filter, as JSON. */
+  readonly #filter?: string;
+  #isFilterChecked = false;
   /** Once the queue was seen, a request for jobs no longer creates it. So a dropped queue stays dropped. */
   #isSeen = false;
   #isStopping = false;
 
-  constructor(cluster: Cluster, keyspace: string, readonly name: string, { jobTimeout = 600_000, signal, ...rest }: QueueOptions) {
-    checkOptions(rest);
+  constructor(cluster: Cluster, keyspace: string, readonly name: string, { jobTimeout = 600_000, signal, previous = false, ...filter }: QueueOptions) {
+    this.#filter = filterJson(filter);
+    this.#withPrevious = previous;
     if (!(jobTimeout > 0)) throw new TypeError("jobTimeout must be positive");
     this.#cluster = cluster;
     this.#path = `${keyspace}/queues/${segment(name)}`;
@@ -125,7 +143,7 @@ export class Queue implements AsyncIterable<Job> {
 
   /** Creates the queue, and returns all its settings. If it already exists, these settings are applied to it. */
   async create(settings: QueueSettings = {}, options?: RequestOptions): Promise<Required<QueueSettings>> {
-    return camelCased(await this.#change("PUT", "", snakeCased(settings), options));
+    return camelCased(await this.#json(named({ ...this.#call("", options), method: "PUT", body: this.#definition(settings) })));
   }
 
   /** Changes settings, and returns all of them. Throws `Refused` if the queue does not exist. */
@@ -165,24 +183,36 @@ export class Queue implements AsyncIterable<Job> {
 
   /** Yields the jobs that have failed for good, by partition and offset. */
   async *deadLetters(options?: RequestOptions): AsyncGenerator<DeadLetter> {
-    let cursor: string | undefined;
-    do {
-      const page = await this.#json<{ letters: LetterFields[]; cursor: string | null }>({ ...this.#call("/dead", options), query: { cursor } });
-      for (const { key, died, in_log, event, ...plain } of page.letters) {
-        yield { ...plain, key: keyText(key), died: new Date(died), inLog: in_log, event: event ? new Row({ ...event, key }) : undefined };
-      }
-      cursor = page.cursor ?? undefined;
-    } while (cursor !== undefined);
+    for await (const { key, died, in_log, event, ...plain } of this.#listed<LetterFields>("/dead", "letters", {}, options)) {
+      yield { ...plain, key: keyText(key), died: new Date(died), inLog: in_log, event: event ? new Row({ ...event, key }) : undefined };
+    }
+  }
+
+  /** Yields the jobs that workers have, that wait after a failure or a postponement, or that are due later. */
+  async *jobs(stage: "running" | "waiting" | "due", options?: RequestOptions): AsyncGenerator<OpenJob> {
+    for await (const { partition, offset, key, attempt, until, error } of this.#listed<OpenJobFields>("/jobs", "jobs", { stage }, options)) {
+      yield { partition, offset, key: key === null ? undefined : keyText(key), attempt, until: new Date(until), error };
+    }
+  }
+
+  /** Ends the waits of jobs that are waiting or due later, and returns how many. */
+  runNow(jobs: Iterable<JobName> | AsyncIterable<JobName>, options?: RequestOptions): Promise<number> {
+    return this.#changeEach("/jobs/run", "jobs", jobs, options);
+  }
+
+  /** Makes dead letters of running and waiting jobs, and deletes the keys of those that are due later. Returns how many. */
+  giveUp(jobs: Iterable<JobName> | AsyncIterable<JobName>, options?: RequestOptions): Promise<number> {
+    return this.#changeEach("/jobs/give-up", "jobs", jobs, options);
   }
 
   /** Makes jobs of dead letters again, and returns how many. Letters without an `event` stay. */
   retryDead(letters: Iterable<Place> | AsyncIterable<Place>, options?: RequestOptions): Promise<number> {
-    return this.#changeLetters("retry", letters, options);
+    return this.#changeEach("/dead/retry", "letters", letters, options);
   }
 
   /** Forgets dead letters, and returns how many. */
   dropDead(letters: Iterable<Place> | AsyncIterable<Place>, options?: RequestOptions): Promise<number> {
-    return this.#changeLetters("drop", letters, options);
+    return this.#changeEach("/dead/drop", "letters", letters, options);
   }
 
   #runner(handler: (job: Job) => unknown, untilEmpty: boolean, gate: Gate): Runner {
@@ -212,9 +242,10 @@ export class Queue implements AsyncIterable<Job> {
   }
 
   async #poll(size: number, longest: number): Promise<Job[]> {
+    if (this.#filter && !this.#isFilterChecked) await this.#checkFilter();
     // A request that may create the queue does not wait, because the queue could be dropped meanwhile.
     const wait = this.#isSeen ? Math.ceil(Math.min(longest, POLL_MS)) : 0;
-    const query = { max: size, wait_ms: wait, create: !this.#isSeen };
+    const query = { max: size, wait_ms: wait, create: !this.#isSeen, previous: this.#withPrevious || undefined };
     const times = { timeout: this.#cluster.timeout + wait, extra: wait + POLL_MARGIN_MS };
     const { text } = await this.#cluster.requestNow({ method: "POST", path: `${this.#path}/receive`, query, ...times, signal: this.#signal });
     this.#isSeen = true;
@@ -224,11 +255,35 @@ export class Queue implements AsyncIterable<Job> {
     return jobs.map((fields, at) => new Job(fields, claims[at]));
   }
 
-  async #changeLetters(action: string, letters: Iterable<Place> | AsyncIterable<Place>, options?: RequestOptions): Promise<number> {
-    const places: Place[] = [];
-    for await (const { partition, offset } of letters) places.push({ partition, offset });
+  /** Creates the queue with the handle's filter, or throws `Refused` if it exists with another one. */
+  async #checkFilter(): Promise<void> {
+    const call = this.#call("", { signal: this.#signal });
+    // This throws if the queue was dropped since.
+    if (this.#isSeen) await this.#cluster.requestNow({ ...call });
+    // Without an id, a failure is an outage like any other, and the worker tries again.
+    await this.#cluster.requestNow({ ...call, method: "PUT", query: { mode: "create" }, body: this.#definition({}) });
+    this.#isSeen = this.#isFilterChecked = true;
+  }
+
+  /** The body of a request that creates the queue. */
+  #definition(settings: QueueSettings): string {
+    return stringify({ ...snakeCased(settings), filter: this.#filter && parse(this.#filter, { exact: true }) });
+  }
+
+  async *#listed<T>(path: string, field: string, query: Query, options?: RequestOptions): AsyncGenerator<T> {
+    let cursor: string | undefined;
+    do {
+      const page = await this.#json<Record<string, T[]> & { cursor: string | null }>({ ...this.#call(path, options), query: { ...query, cursor } });
+      yield* page[field];
+      cursor = page.cursor ?? undefined;
+    } while (cursor !== undefined);
+  }
+
+  async #changeEach(path: string, field: string, jobs: Iterable<JobName> | AsyncIterable<JobName>, options?: RequestOptions): Promise<number> {
+    const names: object[] = [];
+    for await (const job of jobs) names.push(nameOf(job));
     let changed = 0;
-    for (const batch of batches(places)) changed += (await this.#change<{ changed: number }>("POST", `/dead/${action}`, { letters: batch }, options)).changed;
+    for (const batch of batches(names)) changed += (await this.#change<{ changed: number }>("POST", path, { [field]: batch }, options)).changed;
     return changed;
   }
 

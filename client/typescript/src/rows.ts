@@ -12,6 +12,8 @@ export interface Fields {
   headers: [string, JsonBytes | null][];
   revision?: number;
   expires?: string;
+  due?: string;
+  was_due?: string;
   expired?: true;
   erased?: true;
   continued?: true;
@@ -24,6 +26,8 @@ export interface ChangeFields extends Fields {
   offset?: number;
   again?: boolean;
   hidden?: boolean;
+  snapshot?: boolean;
+  previous?: Omit<Fields, "key"> | { not_kept: true } | null;
 }
 
 /** One event of a key. */
@@ -75,6 +79,16 @@ export class Row {
     return this.#fields.expires ? new Date(this.#fields.expires) : undefined;
   }
 
+  /** When the value is due, if that is still ahead. */
+  get due(): Date | undefined {
+    return this.#fields.due ? new Date(this.#fields.due) : undefined;
+  }
+
+  /** When the value was due, if the cluster has written this event because that time had come. */
+  get wasDue(): Date | undefined {
+    return this.#fields.was_due ? new Date(this.#fields.was_due) : undefined;
+  }
+
   /** Whether this is the delete of a value that expired. */
   get expired(): boolean {
     return this.#fields.expired ?? false;
@@ -117,6 +131,7 @@ export class Change extends Row {
    * streams with `once` or `hidden` can have such events. A program that copies values skips them.
    */
   readonly hidden: boolean;
+  readonly #fields: ChangeFields;
 
   constructor(fields: ChangeFields) {
     super(fields);
@@ -126,6 +141,24 @@ export class Change extends Row {
     this.offset = fields.offset;
     this.again = fields.again ?? false;
     this.hidden = fields.hidden ?? false;
+    this.#fields = fields;
+  }
+
+  /**
+   * The value that the key had before this event, or undefined if it had none. Ask for it with the option `previous`.
+   * Throws a `RangeError` unless `previousKept`.
+   */
+  get previous(): Row | undefined {
+    if (!this.previousKept) throw new RangeError("the key's history no longer has the previous value: check previousKept");
+    const { previous, key } = this.#fields;
+    return previous && "stamp" in previous ? new Row({ ...previous, key }) : undefined;
+  }
+
+  /** Whether the key's history still tells what the key had before, despite retention and erasures. */
+  get previousKept(): boolean {
+    const { previous, snapshot } = this.#fields;
+    if (previous === undefined && !snapshot) throw new TypeError("pass { previous: true } to queue(), group() or changes() to get previous values");
+    return !previous || "stamp" in previous;
   }
 }
 
@@ -224,6 +257,20 @@ export interface DeadLetter {
   event?: Row;
 }
 
+/**
+ * A job that is running, waiting, or due later. Its lease or its wait lasts `until` then. `attempt` is the one that runs
+ * or comes next, and `error` is that of the last one, if the node still knows it. A job that is due later has no
+ * `partition` and `offset` yet. `key` is undefined if the log no longer has the job's event.
+ */
+export interface OpenJob {
+  partition?: number;
+  offset?: number;
+  key?: string;
+  attempt: number;
+  until: Date;
+  error: string;
+}
+
 /** The settings of a queue, as /v1/openapi.json describes them. */
 export interface QueueSettings {
   fromLatest?: boolean;
@@ -270,5 +317,7 @@ export interface QueueInfo extends QueueCounts {
   keyspace: string;
   queue: string;
   settings: Required<QueueSettings>;
+  /** As /v1/openapi.json describes it. Missing if every event is a job. */
+  filter?: Record<string, unknown>;
   partitions: QueuePartition[];
 }

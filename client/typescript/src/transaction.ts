@@ -2,12 +2,13 @@
 
 import { type Call, named } from "./call.js";
 import type { Cluster } from "./cluster.js";
-import { type JsonBytes, type Key, type Value, checkOptions, fromJson, text, ttlText } from "./encoding.js";
+import { type JsonBytes, type Key, type Value, checkOptions, dueText, fromJson, text, ttlText } from "./encoding.js";
 import { Refused } from "./errors.js";
 import { Event, type EventOptions, type Part, Tombstone, encodePart } from "./events.js";
-import { Decimal, stringify } from "./numbers.js";
-import type { Amounts, FieldOptions, UpdateOptions, WriteOptions } from "./options.js";
+import { stringify } from "./numbers.js";
+import type { FieldOptions, UpdateOptions, WriteOptions } from "./options.js";
 import { type Committed, type Fields, Row, Updated } from "./rows.js";
+import { asNumbers } from "./selection.js";
 import { takeChanges } from "./updates.js";
 
 /** The time by which a transaction may take longer than a write: a dead coordinator holds its keys up that long. */
@@ -20,9 +21,11 @@ interface Target extends Omit<Part, "events"> {
   key: Key;
   /** Requires that the key has a value. */
   ifExists?: boolean;
+  /** If the step refuses the transaction, the error has this as `stepName`. */
+  name?: string;
 }
 
-type Changes = Pick<UpdateOptions, "merge" | "add" | "min" | "max" | "ttl"> & FieldOptions;
+type Changes = Pick<UpdateOptions, "merge" | "add" | "min" | "max" | "ttl" | "due"> & FieldOptions;
 
 /** One step of a transaction. Its fields mean what they mean in the keyspace's method of the same name. */
 export type Step = Target &
@@ -49,20 +52,18 @@ export type Transacted<T extends readonly Step[]> = { [At in keyof T]: Results[T
 
 type Outcome = { stamp: string; revision: number | null; payload?: JsonBytes; not_kept?: true } | null;
 
-const asNumbers = (amounts?: Amounts): object | undefined =>
-  amounts && Object.fromEntries(Object.entries(amounts).map(([field, it]) => [field, typeof it === "string" ? new Decimal(it) : it]));
-
-function encode({ keyspace, key, ifAbsent, ifExists, ifVersion, ifRevision, ...step }: Step): object {
+function encode({ keyspace, key, ifAbsent, ifExists, ifVersion, ifRevision, name, ...step }: Step): object {
   const encoded = (action: string, events?: Part["events"]): object => ({
     action,
+    name,
     keyspace: typeof keyspace === "string" ? keyspace : keyspace.name,
     if_exists: ifExists,
     ...encodePart({ key, events, ifAbsent, ifVersion, ifRevision }),
   });
   switch (step.action) {
     case "put":
-      checkOptions(step, "action", "value", "headers", "ttl");
-      return encoded("append", [new Event(step.value, { headers: step.headers, ttl: step.ttl })]);
+      checkOptions(step, "action", "value", "headers", "ttl", "due");
+      return encoded("append", [new Event(step.value, { headers: step.headers, ttl: step.ttl, due: step.due })]);
     case "delete":
       checkOptions(step, "action");
       return encoded("append", [new Tombstone()]);
@@ -71,9 +72,9 @@ function encode({ keyspace, key, ifAbsent, ifExists, ifVersion, ifRevision, ...s
       return encoded("append", step.events);
     case "update": {
       const { changes, rest } = takeChanges(step);
-      checkOptions(rest, "action", "merge", "add", "min", "max", "ttl");
+      checkOptions(rest, "action", "merge", "add", "min", "max", "ttl", "due");
       const amounts = { add: asNumbers(step.add), min: asNumbers(step.min), max: asNumbers(step.max) };
-      return { ...encoded("update"), ...changes, ...amounts, merge: step.merge, ttl: ttlText(step.ttl) };
+      return { ...encoded("update"), ...changes, ...amounts, merge: step.merge, ttl: ttlText(step.ttl), due: dueText(step.due) };
     }
     default:
       checkOptions(step, "action");

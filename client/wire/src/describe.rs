@@ -2,7 +2,7 @@
 //!
 //! The match has no catch-all, so a new request does not compile until it is described.
 
-use crate::{Action, Level, QueueRequest, Request};
+use crate::{Action, IndexRequest, Level, QueueRequest, Request};
 
 /// See the module documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +69,10 @@ impl Request {
                 ("scan", Page, read(keyspace, level))
             }
             Self::ScanAt { keyspace, scan } => ("scan", Page, read(keyspace, &scan.level)),
+            Self::Index { keyspace, request: IndexRequest::SelectInScan(scan, _) } => {
+                ("scan", Page, read(keyspace, &scan.level))
+            }
+            Self::Previous { .. } => ("history", Page, RequestedLevel::None),
             Self::Index { request, .. } if request.is_query() => ("query", Page, quorum),
             Self::Index { request, .. } if request.is_change() => control("index"),
             Self::Index { .. } => long("index"),

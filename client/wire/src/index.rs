@@ -1,9 +1,10 @@
-//! Secondary indexes: their definitions, their progress, and queries.
+//! Secondary indexes: their definitions, their progress, and queries. Scans with conditions are here
+//! too, because the thread of the indexes serves them.
 
 use bincode::{BorrowDecode, Encode};
 
-use crate::Row;
-use crate::codec::{Blob, List, Text};
+use crate::codec::{Blob, List, Text, WireStamp};
+use crate::{Conditions, Cursor, Row, ScanPage};
 
 /// A request about the indexes of a keyspace.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
@@ -34,6 +35,19 @@ pub enum IndexRequest {
         /// Its name.
         name: Text,
     },
+    /// As `QueryWithin`, but selects among the rows. Answer: `Page`, or `Counted`.
+    SelectInQuery(List<Scalar>, Box<IndexQuery>, Selection),
+    /// Selects among the rows of a scan. It needs no index. Answer: `Scanned`, or `NotKept`.
+    SelectInScan(Box<ScanPage>, Selection),
+}
+
+/// Which of the rows of a scan or a query are wanted.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct Selection {
+    /// What must hold for a row's value.
+    pub conditions: Conditions,
+    /// Whether only the number of those rows is wanted. The page's limit then does not apply.
+    pub only_count: bool,
 }
 
 /// The fields of an index as one text. DO NOT CHANGE: it is stored.
@@ -69,7 +83,13 @@ impl IndexRequest {
 
     /// Whether it reads rows.
     pub fn is_query(&self) -> bool {
-        matches!(self, Self::Query(_) | Self::QueryWithin(..))
+        matches!(
+            self,
+            Self::Query(_)
+                | Self::QueryWithin(..)
+                | Self::SelectInQuery(..)
+                | Self::SelectInScan(..)
+        )
     }
 
     /// The bytes of its parts whose sizes vary.
@@ -80,7 +100,17 @@ impl IndexRequest {
             Self::Forget(Freshness::Offsets(offsets)) => return 8 * offsets.len(),
             Self::List | Self::Forget(_) => return 0,
             Self::Query(query) => (&[][..], query),
-            Self::QueryWithin(fixed, query) => (&fixed[..], query),
+            Self::QueryWithin(fixed, query) | Self::SelectInQuery(fixed, query, _) => {
+                (&fixed[..], query)
+            }
+            Self::SelectInScan(scan, selection) => {
+                return scan.size() + selection.conditions.size();
+            }
+        };
+        let conditions = if let Self::SelectInQuery(.., selection) = self {
+            selection.conditions.size()
+        } else {
+            0
         };
         let bounds = query.lower.iter().chain(&query.upper).map(|(bound, _)| bound);
         let bounds = bounds.chain(fixed).map(|bound| match bound {
@@ -92,6 +122,7 @@ impl IndexRequest {
             + bounds.sum::<usize>()
             + query.cursor.as_ref().map_or(0, |it| it.len())
             + 8 * offsets
+            + conditions
     }
 }
 
@@ -184,5 +215,26 @@ pub enum IndexResponse {
         skipped: u64,
         /// Keys of which it leaves out elements of an array.
         partial: u64,
+    },
+    /// A page of a query that only counts.
+    Counted {
+        /// The number of selected rows.
+        count: u64,
+        /// `None` after the last page.
+        cursor: Option<Blob>,
+    },
+    /// A page of a scan with a selection.
+    Scanned {
+        /// The selected rows; none if only their number was wanted.
+        rows: List<Row>,
+        /// The number of selected rows.
+        count: u64,
+        /// `None` after the last page.
+        cursor: Option<Cursor>,
+    },
+    /// As [`Response::NotKept`](crate::Response::NotKept).
+    NotKept {
+        /// The oldest stamp that can be read.
+        oldest: WireStamp,
     },
 }

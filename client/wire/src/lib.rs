@@ -15,6 +15,7 @@ mod append;
 mod backup;
 mod changes;
 pub mod codec;
+mod conditions;
 mod counts;
 mod describe;
 mod erase;
@@ -33,6 +34,7 @@ mod load;
 mod log;
 mod option;
 mod past;
+mod previous;
 mod process;
 mod queue;
 mod release;
@@ -54,6 +56,7 @@ pub use backup::{BackupRequest, BackupResponse};
 pub use changes::{
     Change, ChangesCursor, ChangesFrom, ChangesItem, ChangesRequest, ParseCursorError,
 };
+pub use conditions::{CONDITIONS_BYTES_MAX, Conditions};
 pub use counts::{COUNTED_RANGES_MAX, LogRange, RangeCount};
 pub use describe::{Description, DurationClass, RequestedLevel};
 pub use erase::{ERASE_BYTES_MAX, ERASE_KEYS_MAX, EraseRequest, EraseResponse, ErasuresRequest};
@@ -64,7 +67,7 @@ pub use group::{
 };
 pub use import::{ImportRequest, ImportState};
 pub use index::{
-    Freshness, IndexQuery, IndexRequest, IndexResponse, IndexState, Scalar, join_fields,
+    Freshness, IndexQuery, IndexRequest, IndexResponse, IndexState, Scalar, Selection, join_fields,
     split_fields,
 };
 pub use layout::{Layout, Topic};
@@ -72,13 +75,15 @@ pub use life::{KeyspaceStage, KeyspaceState, KeyspaceStep};
 pub use load::{Demand, KeyspaceLoad, LoadSample, NodeLoad, Served};
 pub use log::{LogBatch, LogEvent, LogFrom, LogItem, LogRequest};
 pub use option::KeyspaceOption;
-pub use past::{PastScan, ScanOrder};
+pub use past::{PastScan, ScanOrder, ScanPage};
+pub use previous::{PREVIOUS_OFFSETS_MAX, PreviousRequest, Replaced};
 pub use process::NodeProcess;
 pub use queue::{
     DeadJob, JOB_ERROR_SIZE_MAX, JobReceipt, LeasedJob, ParseReceiptError, QUEUE_BATCH_MAX,
     QUEUE_DELAY_MS_MAX, QUEUE_LEASE_MS_MIN, QUEUE_NAME_SIZE_MAX, QUEUE_WAIT_MS_MAX, QueueGaps,
     QueueProgress, QueueRequest, QueueResponse, QueueSetting, QueueSettings, Verdict,
 };
+pub use queue::{DueValue, EventKind, JobFilter, JobStage, ListedJob, SchedulePlace};
 pub use release::{
     ALPN_CLIENT, ALPN_PEER, CLIENT_PROTOCOLS, NODE_TOO_OLD, PEER_PROTOCOLS, PROTOCOL_VERSION,
     ReleaseInfo, protocol_version,
@@ -99,6 +104,7 @@ pub use starling_event::{
     Operator, PAYLOAD_SIZE_LIMIT, ParseTtlError, Provenance, PurgeStage, Rejected, RejectionReason,
     RequestId, Role, SNAPSHOT_HEADER, TTL_HEADER, TTL_MS_MAX, Ttl, UPDATE_STEPS_MAX, sibling,
 };
+pub use starling_event::{DUE_HEADER, DueTime, ParseDueError, WAS_DUE_HEADER};
 pub use starling_event::{TRANSACTION_EVENTS_HEADER, TRANSACTION_HEADER, is_transaction_header};
 pub use topology::{
     CertificateStatus, DAMAGED_PLACES_MAX, DamageStatus, DamagedPlace, DiskStage, DiskStatus,

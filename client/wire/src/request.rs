@@ -547,6 +547,13 @@ pub enum Request {
         /// At most [`crate::COUNTED_RANGES_MAX`].
         ranges: List<crate::LogRange>,
     },
+    /// Asks for the values that events of a log have replaced. Answer: [`Response::Previous`].
+    Previous {
+        /// The name of the keyspace.
+        keyspace: Text,
+        /// The events.
+        request: crate::PreviousRequest,
+    },
 }
 
 impl Request {
@@ -569,16 +576,44 @@ impl Request {
         }
     }
 
+    /// Whether it writes a value that is due later.
+    fn is_due_later(&self) -> bool {
+        let is_due = |attributes: &[u8]| crate::DueTime::of(attributes) != Ok(None);
+        let has_due = |events: &[crate::NewEvent]| events.iter().any(|it| is_due(&it.attributes));
+        match self {
+            Self::Write { attributes, .. } => is_due(attributes),
+            Self::Update { update, .. } => is_due(&update.attributes),
+            Self::Append { keys, .. } | Self::AppendWithAliases { keys, .. } => {
+                keys.iter().any(|key| has_due(&key.events))
+            }
+            Self::Transaction { steps } => steps.iter().any(|step| match &step.operation {
+                crate::StepOperation::Write(events) => has_due(events),
+                crate::StepOperation::Update(update) => is_due(&update.attributes),
+                crate::StepOperation::Check | crate::StepOperation::Read => false,
+            }),
+            _ => false,
+        }
+    }
+
     /// The first version of the protocol that has it.
     pub fn protocol(&self) -> u16 {
         match self {
+            // An earlier node would take the due time for any header, and hand out the job at once.
+            _ if self.is_due_later() => 5,
             // An earlier node would take it for any header, and keep the value.
             Self::Write { action: Action::Put, attributes, .. }
                 if matches!(Attributes::ttl(attributes), Ok(Some(Ttl::Ms(_)))) =>
             {
                 2
             }
-            Self::Index { request: crate::IndexRequest::Coverage { .. }, .. }
+            Self::Index {
+                request:
+                    crate::IndexRequest::Coverage { .. }
+                    | crate::IndexRequest::SelectInQuery(..)
+                    | crate::IndexRequest::SelectInScan(..),
+                ..
+            }
+            | Self::Previous { .. }
             | Self::LabeledTransaction { .. }
             | Self::ScanAt { .. }
             | Self::CountEvents { .. } => 5,

@@ -228,13 +228,42 @@ pub enum Response {
     },
     /// To [`Request::CountEvents`]: one for each range, in their order.
     EventCounts(List<crate::RangeCount>),
+    /// To [`Request::Previous`]: one for each of the first offsets, in their order.
+    Previous(List<crate::Replaced>),
+    /// From protocol 5 on, in place of `TransactionRefused`, if the step's key has a value that the
+    /// user may read.
+    TransactionRefusedFor {
+        /// The step that is to blame, from 0.
+        step: u8,
+        /// Why.
+        reason: crate::StepRefusal,
+        /// The value that the step has found.
+        found: Box<Version>,
+    },
 }
 
 impl Response {
     /// Whether it says that a write did not happen because of the state of a key. A later attempt
     /// may find another state.
     pub fn is_conflict(&self) -> bool {
-        matches!(self, Self::Conflict { .. } | Self::Rejected(_) | Self::TransactionRefused { .. })
+        matches!(
+            self,
+            Self::Conflict { .. }
+                | Self::Rejected(_)
+                | Self::TransactionRefused { .. }
+                | Self::TransactionRefusedFor { .. }
+        )
+    }
+
+    /// The same response, but without the value for which a transaction was refused.
+    #[must_use]
+    pub fn without_found_value(self) -> Self {
+        match self {
+            Self::TransactionRefusedFor { step, reason, .. } => {
+                Self::TransactionRefused { step, reason }
+            }
+            other => other,
+        }
     }
 
     /// Size of all attributes and payloads in it, in bytes.
@@ -244,12 +273,17 @@ impl Response {
             Self::Value { version } => version.as_ref().map_or(0, size),
             Self::Updated { payload, .. } => payload.as_ref().map_or(0, |it| it.len()),
             Self::Transacted { steps } => steps.iter().map(crate::StepOutcome::size).sum(),
+            Self::TransactionRefusedFor { found, .. } => size(found),
+            Self::Previous(values) => values.iter().map(crate::Replaced::size).sum(),
             Self::History { versions, .. } => versions.iter().map(size).sum(),
             Self::Queue(crate::QueueResponse::Jobs { jobs, .. }) => {
                 jobs.iter().map(|job| size(&job.event.version)).sum()
             }
             Self::Page { rows, .. }
-            | Self::Index(crate::IndexResponse::Page { rows, .. })
+            | Self::Index(
+                crate::IndexResponse::Page { rows, .. }
+                | crate::IndexResponse::Scanned { rows, .. },
+            )
             | Self::Backup(BackupResponse::Versions { rows, .. }) => {
                 rows.iter().map(|row| size(&row.version)).sum()
             }

@@ -91,6 +91,9 @@ impl Response {
         if let Self::Queue(response) = self {
             return Self::Queue(if protocol < 5 { response.for_protocol_4() } else { response });
         }
+        if protocol < 5 && matches!(self, Self::TransactionRefusedFor { .. }) {
+            return self.without_found_value();
+        }
         if REPEATED_FROM <= protocol {
             return self;
         }

@@ -5,7 +5,7 @@ use clap::Args;
 use serde_json::{Map, Value, json};
 use starling_client::{
     Action, Change, ChangeStream, ChangesCursor, ChangesEvent, Checkpoint, Client, ClientError,
-    EventInfo, Row, Stamp, Start,
+    EventInfo, Keyspace, PreviousValue, Row, Stamp, Start,
 };
 
 use super::client::interrupt;
@@ -62,6 +62,9 @@ pub struct ChangesArgs {
     /// cover writes that were reported as late or were never acknowledged.
     #[arg(long)]
     watermarks: bool,
+    /// Show with each event the value that its key had before. This takes a request for each event.
+    #[arg(long, conflicts_with_all = ["ids", "node", "summary"])]
+    previous: bool,
     /// Show at most this many events.
     #[arg(short = 'n', long, value_parser = clap::value_parser!(u64).range(1..))]
     pub(super) limit: Option<u64>,
@@ -150,7 +153,7 @@ pub(super) async fn run(client: &Client, out: Out, args: ChangesArgs) -> Result<
     if args.node.is_some() || args.summary {
         return node_changes::run(client, out, &args).await;
     }
-    let mut printer = Printer::new(out, &args);
+    let mut printer = Printer::new(client, out, &args);
     if let Some(group) = &args.group {
         return consume(client, group, printer).await;
     }
@@ -214,7 +217,7 @@ async fn consume(client: &Client, group: &str, mut printer: Printer<'_>) -> Resu
     let run = async {
         while printer.left > 0 {
             let event = member.next().await?;
-            printer.print(event, member.info(), None)?;
+            printer.print(event, member.info(), None).await?;
         }
         Ok::<_, Failure>(())
     };
@@ -236,6 +239,8 @@ async fn consume(client: &Client, group: &str, mut printer: Printer<'_>) -> Resu
 struct Printer<'a> {
     out: Out,
     keyspace: &'a str,
+    /// The keyspace, if previous values are shown.
+    with_previous: Option<Keyspace>,
     until: Stamp,
     left: u64,
     args: &'a ChangesArgs,
@@ -244,11 +249,12 @@ struct Printer<'a> {
 }
 
 impl<'a> Printer<'a> {
-    fn new(out: Out, args: &'a ChangesArgs) -> Self {
+    fn new(client: &Client, out: Out, args: &'a ChangesArgs) -> Self {
         let keyspace = args.keyspace().unwrap_or("default");
         let until = args.until.map_or(Stamp::MAX, When::last);
         let left = args.limit.unwrap_or(u64::MAX);
-        Self { out, keyspace, until, left, args, lost: Vec::new() }
+        let with_previous = args.previous.then(|| client.keyspace(keyspace));
+        Self { out, keyspace, with_previous, until, left, args, lost: Vec::new() }
     }
 
     async fn run(&mut self, changes: &mut ChangeStream) -> Result<(), Failure> {
@@ -256,7 +262,7 @@ impl<'a> Printer<'a> {
             match changes.next().await {
                 Ok(None) => break,
                 Ok(Some(event)) => {
-                    if !self.print(event, changes.info(), Some(changes))? {
+                    if !self.print(event, changes.info(), Some(changes)).await? {
                         break;
                     }
                 }
@@ -279,7 +285,7 @@ impl<'a> Printer<'a> {
     }
 
     /// Returns `false` after the last event that was requested.
-    fn print(
+    async fn print(
         &mut self,
         event: ChangesEvent,
         info: EventInfo,
@@ -288,7 +294,11 @@ impl<'a> Printer<'a> {
         match event {
             ChangesEvent::Change(change) if self.until < change.version.stamp => return Ok(false),
             ChangesEvent::Change(change) => {
-                self.change(&change, info, changes)?;
+                let previous = match &self.with_previous {
+                    Some(keyspace) => Some(keyspace.previous_value(&change).await?),
+                    None => None,
+                };
+                self.change(&change, info, previous.as_ref(), changes)?;
                 self.left -= 1;
             }
             ChangesEvent::Snapshot(row) => {
@@ -356,6 +366,7 @@ impl<'a> Printer<'a> {
         &self,
         change: &Change,
         info: EventInfo,
+        previous: Option<&PreviousValue>,
         changes: Option<&ChangeStream>,
     ) -> Result<(), Failure> {
         let key = printable(&change.key);
@@ -366,6 +377,7 @@ impl<'a> Printer<'a> {
         if self.out.is_json() {
             let mut json = json::change(change);
             json.extend(json::info(info));
+            json.extend(previous.map(|value| ("previous".to_owned(), json::previous(value))));
             return self.with_cursor(json, changes);
         }
         let Change { partition, offset, version, .. } = change;
@@ -374,7 +386,10 @@ impl<'a> Printer<'a> {
         let payload = printable(&version.payload);
         let marks = [(change.hidden, " hidden"), (change.late, " late"), (change.again, " again")];
         let marks: String = marks.iter().filter(|(is, _)| *is).map(|(_, name)| *name).collect();
-        let line = format!("{partition}/{offset}  {time}{marks}  {action} {key}  {payload}\n");
+        let due = crate::data::due_note(version);
+        let mut line =
+            format!("{partition}/{offset}  {time}{marks}  {action} {key}  {payload}{due}\n");
+        line.extend(previous.map(crate::data::previous_line));
         self.out.raw(line.as_bytes())
     }
 }

@@ -10,12 +10,13 @@ use starling_wire::{PAGE_ROWS_MAX, PAYLOAD_SIZE_LIMIT};
 use super::Failure;
 use super::client::{KeyspaceArg, ReadArgs, WriteArgs};
 use super::output::{Out, count, printable};
-use starling_client::{Action, EventInfo};
+use super::selection::ConditionArgs;
+use starling_client::{Action, Attributes, EventInfo, PreviousValue};
 use starling_node::io::time::utc;
 use starling_node::json;
 use starling_node::units;
 use starling_node::when::When;
-use starling_wire::Ttl;
+use starling_wire::{DueTime, Ttl};
 
 /// `starling put`.
 #[derive(Debug, Args)]
@@ -42,6 +43,10 @@ pub struct PutArgs {
     /// keyspace's time to live]. `get --json` shows the remaining time.
     #[arg(long, value_name = "TIME", value_parser = units::ttl)]
     ttl: Option<Ttl>,
+    /// Store the value now, but let queues hand it out only after this delay (1d) or at this time
+    /// (2030-01-31T09:00:00Z). Writing the key again moves or cancels that.
+    #[arg(long, value_name = "WHEN", value_parser = units::due)]
+    due: Option<DueTime>,
     /// Write only if the key has no value. Conditional writes are slower than plain ones.
     #[arg(long, conflicts_with = "if_version")]
     if_absent: bool,
@@ -171,14 +176,21 @@ pub struct ScanArgs {
     /// age (5m), or `now`. All rows then show the same moment.
     #[arg(long, value_name = "WHEN")]
     at: Option<When>,
+    #[command(flatten)]
+    conditions: ConditionArgs,
+    /// Print only the number of keys.
+    #[arg(long, conflicts_with_all = ["limit", "keys"])]
+    count: bool,
 }
 
 /// Runs `put`.
 pub(super) async fn put(client: &Client, out: Out, args: PutArgs) -> Result<(), Failure> {
-    let mut write = args.keyspace.of(client).put(args.key, args.payload);
-    for (name, value) in args.headers {
-        write = write.header(name, value);
+    let headers = args.headers.into_iter().map(|(name, value)| (name, Some(value.into())));
+    let mut attributes = Attributes { headers: headers.collect(), produced_ms: None };
+    if let Some(due) = args.due {
+        due.set(&mut attributes);
     }
+    let mut write = args.keyspace.of(client).put(args.key, args.payload).attributes(attributes);
     write = match args.ttl.map(units::ttl_length) {
         Some(Some(ttl)) => write.ttl(ttl),
         Some(None) => write.forever(),
@@ -296,7 +308,16 @@ fn history_line(version: &Version, info: EventInfo) -> String {
     let time = utc(expired_ms.unwrap_or(version.stamp.time.physical_ms()));
     let stamp = version.stamp;
     let action = action_name(version, info);
-    format!("{stamp}  {time}  {action}  {}\n", printable(&version.payload))
+    format!("{stamp}  {time}  {action}  {}{}\n", printable(&version.payload), due_note(version))
+}
+
+/// Tells a put that is due later from the one that is made when its value falls due.
+pub(super) fn due_note(version: &Version) -> String {
+    match (version.due_at(), version.was_due_at()) {
+        (Some(time), _) => format!("  (due at {})", json::time(time)),
+        (None, Some(_)) => "  (has fallen due)".to_owned(),
+        (None, None) => String::new(),
+    }
 }
 
 /// Runs `scan`.
@@ -318,17 +339,34 @@ pub(super) async fn scan(client: &Client, out: Out, args: ScanArgs) -> Result<()
     if let Some(at) = args.at {
         scan = scan.at(at.last());
     }
+    scan = scan.matching(args.conditions.conditions());
+    if args.count {
+        return print_count(out, scan.count().await?);
+    }
     let mut pages = scan.pages();
     while let Some(rows) = pages.next_with_info().await? {
         for read in rows {
+            print_row(out, &read, args.keys)?;
+            left -= 1;
             if left == 0 {
                 return Ok(());
             }
-            left -= 1;
-            print_row(out, &read, args.keys)?;
         }
     }
     Ok(())
+}
+
+pub(super) fn print_count(out: Out, count: u64) -> Result<(), Failure> {
+    out.value(&serde_json::json!({ "count": count }), || format!("{count}\n"))
+}
+
+/// The line that shows what a key had before an event.
+pub(super) fn previous_line(previous: &PreviousValue) -> String {
+    match previous {
+        PreviousValue::Nothing => "  before: no value\n".to_owned(),
+        PreviousValue::Value(version) => format!("  before: {}\n", printable(&version.payload)),
+        PreviousValue::NotKept => "  before: no longer kept\n".to_owned(),
+    }
 }
 
 pub(super) fn print_row(out: Out, read: &(Row, EventInfo), only_key: bool) -> Result<(), Failure> {

@@ -175,8 +175,10 @@ pub fn name_ttl(version: &mut Version, deadline_ms: Option<u64>, has_default: bo
     if version.action != Action::Put || version.header(TTL_HEADER).is_some() {
         return;
     }
-    let written_ms = version.stamp.time.physical_ms();
-    let ttl = deadline_ms.map(|ms| Ttl::Ms(ms.saturating_sub(written_ms).clamp(1, TTL_MS_MAX)));
+    let due = version.due_at().and_then(|due| due.duration_since(std::time::UNIX_EPOCH).ok());
+    // The time to live of a value that is due later counts from its due time.
+    let start_ms = version.stamp.time.physical_ms().max(due.map_or(0, json::milliseconds));
+    let ttl = deadline_ms.map(|ms| Ttl::Ms(ms.saturating_sub(start_ms).clamp(1, TTL_MS_MAX)));
     if let Some(ttl) = ttl.or(has_default.then_some(Ttl::Forever)) {
         json::set_ttl(&mut version.attributes, ttl);
     }

@@ -9,8 +9,9 @@ use starling_node::json::fields::{self, Selection};
 
 use super::Failure;
 use super::client::{KeyspaceArg, interrupt};
-use super::data::{page_size, print_row};
+use super::data::{page_size, print_count, print_row};
 use super::output::{Out, count, printable};
+use super::selection::ConditionArgs;
 
 const POLL: Duration = Duration::from_millis(200);
 
@@ -82,6 +83,11 @@ pub(crate) struct QueryArgs {
     /// Print keys without values.
     #[arg(long)]
     keys: bool,
+    #[command(flatten)]
+    conditions: ConditionArgs,
+    /// Print only the number of keys.
+    #[arg(long, conflicts_with_all = ["limit", "keys"])]
+    count: bool,
 }
 
 pub(super) async fn run(client: &Client, out: Out, command: Command) -> Result<(), Failure> {
@@ -178,6 +184,10 @@ pub(super) async fn query(client: &Client, out: Out, args: QueryArgs) -> Result<
     };
     let index = keyspace.of(client).index(index);
     let mut query = selection.of(&index).map_err(|problem| Failure::Usage(problem.to_owned()))?;
+    query = query.matching(args.conditions.conditions());
+    if args.count {
+        return print_count(out, query.count().await?);
+    }
     let mut left = args.limit.unwrap_or(u64::MAX);
     loop {
         // No page goes beyond the limit, so that the cursor is at the last row.

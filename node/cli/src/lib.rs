@@ -49,6 +49,7 @@ mod republish;
 pub mod resume;
 pub mod ring;
 pub mod rows;
+mod selection;
 mod setup;
 pub mod status;
 pub mod storage;

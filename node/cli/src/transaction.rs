@@ -57,7 +57,15 @@ pub(super) async fn run(client: &Client, out: Out, args: TransactionArgs) -> Res
     }
     let transacted = match transaction.await {
         Ok(transacted) => transacted,
-        Err(TransactionError::Refused(step)) => return Err(Failure::Step(step)),
+        Err(TransactionError::Refused(step)) => {
+            if let Some(found) = &step.found {
+                let json = serde_json::json!({ "step": step.step, "name": step.name, "found": json::version(found) });
+                let text = format!("the key has the value {}", printable(&found.payload));
+                // Standard output has only the results of transactions that have happened.
+                out.complain(&if out.is_json() { json.to_string() } else { text });
+            }
+            return Err(Failure::Step(step));
+        }
         Err(TransactionError::Client(error @ ClientError::Unknown { request, .. })) => {
             out.complain(&format!("to repeat it safely, add --repeat {}", json::request(request)));
             return Err(error.into());

@@ -3,7 +3,8 @@
 use clap::{ArgGroup, Args};
 use serde_json::json;
 use starling_client::{Client, ClientError, RejectionReason, RequestId, Stamp, UpdateError};
-use starling_node::json::fields::{Amount, Operand, with_ttl};
+use starling_node::json::JsonDue;
+use starling_node::json::fields::{Amount, Operand, with_due, with_ttl};
 use starling_node::{json, units};
 use starling_wire::Ttl;
 
@@ -48,6 +49,10 @@ pub(crate) struct UpdateArgs {
     /// keeps its expiry time].
     #[arg(long, group = "change", value_name = "TIME", value_parser = units::ttl)]
     ttl: Option<Ttl>,
+    /// Make the value due after this delay (1d) or at this time, as `put --due` does [default: the
+    /// value keeps its due time].
+    #[arg(long, group = "change", value_name = "WHEN")]
+    due: Option<JsonDue>,
     /// If the key has no value, first apply this JSON merge patch.
     #[arg(long, group = "change", value_name = "JSON")]
     initial: Option<String>,
@@ -79,6 +84,7 @@ fn parse_id(text: &str) -> Result<RequestId, &'static str> {
 
 pub(super) async fn run(client: &Client, out: Out, args: UpdateArgs) -> Result<(), Failure> {
     let mut update = with_ttl(args.keyspace.of(client).update(args.key.clone()), args.ttl);
+    update = with_due(update, args.due);
     if let Some(patch) = args.merge {
         update = update.merge(patch);
     }

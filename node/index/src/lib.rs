@@ -22,6 +22,7 @@
 //! entries     merges the entries of all partitions
 //! rows        reads the rows of entries
 //! moves       finds the rows whose entries have moved past a query
+//! selection   applies conditions to the rows of a query or a scan, and counts them
 //! degraded    keeps subscriptions away from members that fall silent or stall
 //! ```
 
@@ -41,6 +42,7 @@ mod query;
 mod range;
 mod requests;
 mod rows;
+mod selection;
 mod store;
 mod supervisor;
 mod writer;

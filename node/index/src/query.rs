@@ -16,6 +16,7 @@ use starling_clock::{NodeId, Stamp};
 use starling_core::limits::PAGE_MS;
 use starling_core::replica::predecessor;
 use starling_mutation::{self as mutation, Mutation};
+use starling_wire::codec::Blob;
 use starling_wire::{Action, IndexQuery, IndexResponse, PAGE_BYTES_MAX, Response, Row, Scalar};
 
 use crate::cursor::{Cursor, Span};
@@ -27,6 +28,7 @@ use crate::layout::Stage;
 use crate::moves::Moves;
 use crate::range::Range;
 use crate::rows::{Lookup, ROUND_FIRST, ROUND_MIN, RowReader};
+use crate::selection::RowFilter;
 
 const ROWS_MAX: u32 = 1000;
 
@@ -35,6 +37,7 @@ pub(crate) async fn answer(
     index: &Index,
     fixed: &[Scalar],
     mut query: IndexQuery,
+    filter: RowFilter,
     wait_ms: u64,
 ) -> Result<IndexResponse, Error> {
     let cursor = query.cursor.as_ref().map(|cursor| Cursor::decode(&cursor.0)).transpose()?;
@@ -47,7 +50,8 @@ pub(crate) async fn answer(
     let mut page = Page {
         reader: RowReader { index, due, first_round },
         range: Range::of(&index.fields, fixed, &query, after)?,
-        limit: query.limit.clamp(1, ROWS_MAX),
+        limit: if filter.only_count { ROWS_MAX } else { query.limit.clamp(1, ROWS_MAX) },
+        filter,
         rows: Vec::new(),
         bytes: 0,
     };
@@ -116,6 +120,7 @@ struct Page<'a> {
     reader: RowReader<'a>,
     range: Range<'a>,
     limit: u32,
+    filter: RowFilter,
     /// Each with its position.
     rows: Vec<(Vec<u8>, Row)>,
     bytes: usize,
@@ -123,7 +128,12 @@ struct Page<'a> {
 
 impl Page<'_> {
     async fn read_entries(&self) -> Result<Entries, Error> {
-        Entries::read(self.reader.index, &self.range, self.limit, self.reader.due).await
+        Entries::read(self.reader.index, &self.range, self.examined_max(), self.reader.due).await
+    }
+
+    /// How many rows the page may read. With conditions, many rows may be read for each that is returned.
+    fn examined_max(&self) -> u32 {
+        if self.filter.has_conditions() { ROWS_MAX } else { self.limit }
     }
 
     /// Reads rows for as long as the page has room and time, and adds those that match. Returns how
@@ -132,8 +142,11 @@ impl Page<'_> {
         &mut self,
         keys: impl Iterator<Item = (Bytes, Option<&[u8]>)>,
     ) -> Result<usize, Error> {
-        let Self { reader, range, limit, rows, bytes } = self;
-        let room = if *bytes < PAGE_BYTES_MAX { *limit as usize - rows.len() } else { 0 };
+        let examined_max = self.examined_max() as usize;
+        let Self { reader, range, limit, filter, rows, bytes } = self;
+        let is_full =
+            |rows: usize, bytes: usize| *limit as usize <= rows || PAGE_BYTES_MAX <= bytes;
+        let room = if is_full(rows.len(), *bytes) { 0 } else { examined_max - rows.len() };
         let (lookups, entries): (Vec<Lookup>, Vec<_>) =
             keys.take(room).map(|(key, entry)| (Lookup { key, at: None }, entry)).unzip();
         let mut entries = entries.into_iter();
@@ -143,12 +156,16 @@ impl Page<'_> {
                 && version.action == Action::Put
                 && let [first, further @ ..] = &range.positions_of(key, &version.payload.0)[..]
                 && !is_duplicate(range, first, further, entry)
+                && filter.accepts(Some(&version.payload))
             {
-                let row = Row { key: key.clone().into(), version };
+                let mut row = Row { key: key.clone().into(), version };
+                if filter.only_count {
+                    row.version.payload = Blob::default();
+                }
                 *bytes += row.size();
                 rows.push((first.clone(), row));
             }
-            *bytes < PAGE_BYTES_MAX
+            !is_full(rows.len(), *bytes)
         };
         reader.read(&lookups, take).await
     }
@@ -175,7 +192,10 @@ impl Page<'_> {
         // A row whose entry was outdated belongs elsewhere, and may have been found twice.
         self.rows.sort_by(|one, other| self.range.order(&one.0, &other.0));
         self.rows.dedup_by(|one, other| one.0 == other.0);
-        let rows = self.rows.into_iter().map(|(_, row)| row).collect();
-        IndexResponse::Page { rows, cursor: next.map(|cursor| cursor.encode().into()) }
+        let cursor = next.map(|cursor| cursor.encode().into());
+        if self.filter.only_count {
+            return IndexResponse::Counted { count: self.rows.len() as u64, cursor };
+        }
+        IndexResponse::Page { rows: self.rows.into_iter().map(|(_, row)| row).collect(), cursor }
     }
 }

@@ -17,6 +17,7 @@ use crate::error::Error;
 use crate::host::{BATCHES_MAX, Host, Start};
 use crate::index::Index;
 use crate::layout::{Progress, SEPARATOR, Stage};
+use crate::selection::{self, RowFilter};
 use crate::store::Store;
 use crate::writer::Writer;
 use crate::{freshness, query};
@@ -65,26 +66,21 @@ pub async fn answer(
     let source = snapshot.keyspaces.get(keyspace).ok_or_else(|| unknown("keyspace", keyspace))?;
     let specs: Vec<_> = snapshot.keyspaces.indexes(source.id).map(|(spec, _)| spec).collect();
     let named = |name: &str| specs.iter().find(|spec| spec.name == name);
-    let find = async |fixed: &[Scalar], wanted: IndexQuery| {
+    let find = async |fixed: &[Scalar], wanted: IndexQuery, filter: RowFilter| {
         let spec = named(&wanted.name).ok_or_else(|| unknown("index", &wanted.name))?;
-        query::answer(&Index::open(host, source, spec)?, fixed, wanted, wait_ms).await
+        query::answer(&Index::open(host, source, spec)?, fixed, wanted, filter, wait_ms).await
     };
     match request {
-        IndexRequest::Create { name, field } => match named(&name) {
-            Some(known) if known.field == field.0 => {}
-            Some(IndexSpec { name, field, .. }) => {
-                let fields = split_fields(field).join(",");
-                let problem =
-                    format!("index {name:?} exists, on the field {fields:?}: drop it first");
-                return Err(Error::refused(ErrorCode::KeyspaceExists, problem));
-            }
-            None => {
-                let spec = IndexSpec { source: source.id, name: name.0, field: field.0 };
-                check_new(&snapshot, source, &spec)?;
-                let (settings, layout) = keyspace_for(source, &spec);
-                host.request(Request::KeyspaceCreateWith { settings, layout }).await?;
-            }
-        },
+        IndexRequest::Create { name, field } => {
+            let known = named(&name);
+            create(
+                &**host,
+                source,
+                known,
+                IndexSpec { source: source.id, name: name.0, field: field.0 },
+            )
+            .await?;
+        }
         IndexRequest::Drop { name } => {
             let mut indexes = snapshot.keyspaces.indexes(source.id);
             if let Some((_, entries)) = indexes.find(|(spec, _)| spec.name == name.0) {
@@ -101,10 +97,40 @@ pub async fn answer(
             let spec = named(&name).ok_or_else(|| unknown("index", &name))?;
             return coverage(&Index::open(host, source, spec)?, spec).await;
         }
-        IndexRequest::Query(wanted) => return find(&[], *wanted).await,
-        IndexRequest::QueryWithin(fixed, wanted) => return find(&fixed, *wanted).await,
+        IndexRequest::Query(wanted) => return find(&[], *wanted, RowFilter::default()).await,
+        IndexRequest::QueryWithin(fixed, wanted) => {
+            return find(&fixed, *wanted, RowFilter::default()).await;
+        }
+        IndexRequest::SelectInQuery(fixed, wanted, selection) => {
+            return find(&fixed, *wanted, RowFilter::new(&selection)?).await;
+        }
+        IndexRequest::SelectInScan(page, selection) => {
+            return selection::scan(&**host, keyspace, *page, &selection).await;
+        }
     }
     Ok(IndexResponse::Done)
+}
+
+/// Creates an index, unless `known`, the index of that name, is the same.
+async fn create(
+    host: &dyn Host,
+    source: &Keyspace,
+    known: Option<&IndexSpec>,
+    spec: IndexSpec,
+) -> Result<(), Error> {
+    match known {
+        Some(known) if known.field == spec.field => Ok(()),
+        Some(IndexSpec { name, field, .. }) => {
+            let fields = split_fields(field).join(",");
+            let problem = format!("index {name:?} exists, on the field {fields:?}: drop it first");
+            Err(Error::refused(ErrorCode::KeyspaceExists, problem))
+        }
+        None => {
+            check_new(&host.snapshot(), source, &spec)?;
+            let (settings, layout) = keyspace_for(source, &spec);
+            host.request(Request::KeyspaceCreateWith { settings, layout }).await.map(drop)
+        }
+    }
 }
 
 /// Removes erased values from a keyspace's indexes, whose keys contain those values. Waits until

@@ -60,13 +60,16 @@ impl<'a> Need<'a> {
             | Request::ScanAt { keyspace, .. }
             | Request::KeyspaceFacts { keyspace }
             | Request::CountEvents { keyspace, .. }
+            | Request::Previous { keyspace, .. }
             | Request::Index {
                 keyspace,
                 request:
                     IndexRequest::List
                     | IndexRequest::Coverage { .. }
                     | IndexRequest::Query(_)
-                    | IndexRequest::QueryWithin(..),
+                    | IndexRequest::QueryWithin(..)
+                    | IndexRequest::SelectInQuery(..)
+                    | IndexRequest::SelectInScan(..),
             }
             | Request::Backup {
                 keyspace,
@@ -134,6 +137,9 @@ impl<'a> Need<'a> {
             QueueRequest::List | QueueRequest::Count => return Self::In(Right::Read, keyspace),
             // A worker's first use creates its queue.
             QueueRequest::Create(_)
+            | QueueRequest::CreateFiltered(..)
+            | QueueRequest::ListJobs { .. }
+            | QueueRequest::ListDue { .. }
             | QueueRequest::Describe
             | QueueRequest::Receive { .. }
             | QueueRequest::Settle(_)
@@ -141,6 +147,8 @@ impl<'a> Need<'a> {
             QueueRequest::Alter(_)
             | QueueRequest::Drop
             | QueueRequest::Rewind { .. }
+            | QueueRequest::RunNow(_)
+            | QueueRequest::GiveUp(_)
             | QueueRequest::RetryDead(_)
             | QueueRequest::ReviveDead(_)
             | QueueRequest::DropDead(_) => Right::Admin,

@@ -205,7 +205,9 @@ fn of_queue(keyspace: &str, queue: &str, request: &QueueRequest) -> Option<Act> 
     let shown =
         |settings: &[QueueSetting]| format!("{:?}", &settings[..settings.len().min(ITEMS_MAX)]);
     Some(match request {
-        QueueRequest::Create(settings) => act("create queue").with(&shown(settings)),
+        QueueRequest::Create(settings) | QueueRequest::CreateFiltered(settings, _) => {
+            act("create queue").with(&shown(settings))
+        }
         QueueRequest::Alter(settings) => act("alter queue").with(&shown(settings)),
         QueueRequest::Drop => act("drop queue"),
         QueueRequest::Rewind { to_ms } => act("rewind queue").with(&crate::io::time::utc(*to_ms)),
@@ -215,7 +217,15 @@ fn of_queue(keyspace: &str, queue: &str, request: &QueueRequest) -> Option<Act> 
         QueueRequest::DropDead(places) => {
             act("drop dead letters").with(&format!("letters: {}", places.len()))
         }
+        QueueRequest::RunNow(places) => {
+            act("run jobs now").with(&format!("jobs: {}", places.len()))
+        }
+        QueueRequest::GiveUp(places) => {
+            act("give up jobs").with(&format!("jobs: {}", places.len()))
+        }
         QueueRequest::Describe
+        | QueueRequest::ListJobs { .. }
+        | QueueRequest::ListDue { .. }
         | QueueRequest::List
         | QueueRequest::Count
         | QueueRequest::Receive { .. }

@@ -103,6 +103,9 @@ pub(super) fn weight(request: &StorageRequest) -> usize {
         | StorageRequest::Range(_)
         | StorageRequest::RangeAcross(_)
         | StorageRequest::Records { .. }
+        | StorageRequest::Jobs { .. }
+        | StorageRequest::Replaced(..)
+        | StorageRequest::DueValues { .. }
         | StorageRequest::Changes { .. }
         | StorageRequest::Hints { .. }
         | StorageRequest::Log { .. }

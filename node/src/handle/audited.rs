@@ -21,8 +21,11 @@ pub(super) fn submission(
     let Some(pending) = Pending::new(who, origin, Act::all_of(&submission.request)) else {
         return Some(submission);
     };
-    if let Request::Queue { keyspace, queue, request: QueueRequest::Create(_) } =
-        &submission.request
+    if let Request::Queue {
+        keyspace,
+        queue,
+        request: QueueRequest::Create(_) | QueueRequest::CreateFiltered(..),
+    } = &submission.request
         && handle.authorize(who, &submission.request).is_ok()
     {
         // Every worker asks for its queue, and gets the same answer as the one that has created it.

@@ -78,10 +78,16 @@ fn level_name(level: Level) -> &'static str {
 pub(super) fn outcome(response: &Response) -> &'static str {
     match response {
         Response::Error(error) => error_name(error.code),
-        Response::NotKept { .. } => "not_kept",
+        Response::NotKept { .. }
+        | Response::Index(starling_wire::IndexResponse::NotKept { .. }) => "not_kept",
         Response::Conflict { .. }
-        | Response::TransactionRefused { reason: StepRefusal::Conflict { .. }, .. } => "conflict",
-        Response::Rejected(_) | Response::TransactionRefused { .. } => "rejected",
+        | Response::TransactionRefused { reason: StepRefusal::Conflict { .. }, .. }
+        | Response::TransactionRefusedFor { reason: StepRefusal::Conflict { .. }, .. } => {
+            "conflict"
+        }
+        Response::Rejected(_)
+        | Response::TransactionRefused { .. }
+        | Response::TransactionRefusedFor { .. } => "rejected",
         Response::Index(starling_wire::IndexResponse::Behind { .. }) => "behind",
         Response::Queue(QueueResponse::Missing) => "queue_unknown",
         _ => "ok",

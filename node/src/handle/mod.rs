@@ -210,9 +210,35 @@ impl Handle {
                     submission: Submission { reply, ..submission },
                 })
             }
-            Ok(()) => Some(Command::Request { connection, submission }),
+            Ok(()) => Some(Command::Request {
+                connection,
+                submission: self.hiding_found(who, submission),
+            }),
             Err(error) => Some(Command::refuse(submission.reply, error)),
         }
+    }
+
+    /// Keeps a refused transaction from showing a value that the client may not read.
+    fn hiding_found(&self, who: &Principal, submission: Submission) -> Submission {
+        let (Request::Transaction { steps } | Request::LabeledTransaction { steps, .. }) =
+            &submission.request
+        else {
+            return submission;
+        };
+        let may_read = |keyspace: &str| self.check(who, Need::In(Right::Read, keyspace)).is_ok();
+        let hidden: Vec<usize> =
+            (0..steps.len()).filter(|step| !may_read(&steps[*step].keyspace)).collect();
+        if hidden.is_empty() {
+            return submission;
+        }
+        let reply = submission.reply;
+        let reply = Box::new(move |response: Response| match response {
+            Response::TransactionRefusedFor { step, .. } if hidden.contains(&usize::from(step)) => {
+                reply(response.without_found_value());
+            }
+            other => reply(other),
+        });
+        Submission { reply, ..submission }
     }
 
     /// Wraps `reply` so that it removes from a list the groups, queues and keyspaces that the

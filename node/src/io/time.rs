@@ -4,8 +4,10 @@
 //!
 //! - Monotonic time starts when the clock is created and never goes back; copies of a clock agree.
 //! - The wall clock is passed on as the system reports it: it may jump, which the core expects.
+//! - A test can [move both clocks forward](move_ahead), as if that much time had passed.
 
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use jiff::SignedDuration;
@@ -13,28 +15,60 @@ use jiff::civil::{DateTime, Time};
 use jiff::fmt::temporal::Pieces;
 use starling_core::types::{Instant, Now};
 
+/// Whether a node of this process has the setting `clock.movable`.
+static IS_MOVABLE: AtomicBool = AtomicBool::new(false);
+/// How far a test has moved the clocks forward, in milliseconds.
+static AHEAD_MS: AtomicU64 = AtomicU64::new(0);
+
+/// Lets tests move the clocks of this process.
+pub(crate) fn make_movable() {
+    IS_MOVABLE.store(true, Ordering::Relaxed);
+}
+
+pub(crate) fn is_movable() -> bool {
+    IS_MOVABLE.load(Ordering::Relaxed)
+}
+
+/// Sets both clocks this far ahead of the system's, unless they are further ahead already.
+pub(crate) fn move_ahead(total: Duration) {
+    AHEAD_MS.fetch_max(u64::try_from(total.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
+}
+
+pub(crate) fn ahead_ms() -> u64 {
+    AHEAD_MS.load(Ordering::Relaxed)
+}
+
 /// Both clocks of this process.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     origin: std::time::Instant,
+    /// How far the clocks had been moved by then.
+    ahead_at_origin_ms: u64,
 }
 
 impl Clock {
     /// Starts a clock, whose monotonic time begins now.
     #[expect(clippy::disallowed_methods, reason = "this is where the node reads the clock")]
     pub fn start() -> Self {
-        Self { origin: std::time::Instant::now() }
+        Self { origin: std::time::Instant::now(), ahead_at_origin_ms: ahead_ms() }
     }
 
     /// Both clocks.
     pub fn now(&self) -> Now {
-        Now { mono: self.mono(), wall_ms: wall_ms() }
+        // With only one of the clocks moved, the core would see a jump.
+        let ahead_ms = ahead_ms();
+        Now { mono: self.mono_ahead(ahead_ms), wall_ms: system_ms().saturating_add(ahead_ms) }
     }
 
     /// The monotonic clock.
     pub fn mono(&self) -> Instant {
+        self.mono_ahead(ahead_ms())
+    }
+
+    fn mono_ahead(&self, ahead_ms: u64) -> Instant {
         let elapsed = self.origin.elapsed().as_micros();
         Instant(u64::try_from(elapsed).unwrap_or(u64::MAX))
+            .plus_ms(ahead_ms.saturating_sub(self.ahead_at_origin_ms))
     }
 
     /// Time left until `when`; zero if it has passed.
@@ -50,15 +84,19 @@ pub(crate) fn uptime() -> Duration {
 }
 
 /// Milliseconds since the Unix epoch; 0 before it.
-#[expect(clippy::disallowed_methods, reason = "this is where the node reads the clock")]
 pub fn wall_ms() -> u64 {
+    system_ms().saturating_add(ahead_ms())
+}
+
+#[expect(clippy::disallowed_methods, reason = "this is where the node reads the clock")]
+fn system_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Seconds since the Unix epoch, for certificates.
+/// Seconds since the Unix epoch, for certificates. Moving the clocks does not make those expire.
 pub fn wall_s() -> u64 {
-    wall_ms() / 1000
+    system_ms() / 1000
 }
 
 /// Times are counted from this with [`DateTime`], because jiff's `Timestamp` ends a day before the

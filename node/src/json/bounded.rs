@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 use starling_client::{Attributes, Bytes};
 
-use super::{JsonBytes, JsonTtl};
+use super::{JsonBytes, JsonDue, JsonTtl};
 
 /// Most headers of a whole body. An empty one takes five times as much memory as text.
 pub(crate) const HEADERS_MAX: usize = 100_000;
@@ -29,7 +29,11 @@ impl<'de> Deserialize<'de> for JsonText {
 
 pub(crate) type Header = (String, Option<JsonBytes>);
 
-pub(crate) fn attributes(headers: List<Header>, ttl: Option<JsonTtl>) -> Attributes {
+pub(crate) fn attributes(
+    headers: List<Header>,
+    ttl: Option<JsonTtl>,
+    due: Option<JsonDue>,
+) -> Attributes {
     let header =
         |(name, value): Header| -> (String, Option<Bytes>) { (name, value.map(|value| value.0)) };
     let mut attributes = Attributes {
@@ -38,6 +42,9 @@ pub(crate) fn attributes(headers: List<Header>, ttl: Option<JsonTtl>) -> Attribu
     };
     if let Some(JsonTtl(ttl)) = ttl {
         super::set_ttl(&mut attributes, ttl);
+    }
+    if let Some(JsonDue(due)) = due {
+        due.set(&mut attributes);
     }
     attributes
 }

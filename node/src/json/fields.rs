@@ -1,6 +1,7 @@
 //! Fields of values, as the command line and HTTP name them.
 
 use std::str::FromStr;
+use std::time::{Duration, SystemTime};
 
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
@@ -8,8 +9,9 @@ use starling_client::{
     FieldValue, Index, IndexInfo, Keyspace, Omission, Query, QueryCursor, Update,
 };
 use starling_storage::json::{Field, Number};
-use starling_wire::Ttl;
+use starling_wire::{DueTime, Ttl};
 
+use super::JsonDue;
 use crate::units;
 
 /// A field and a number, written `stock=-1`.
@@ -64,6 +66,17 @@ pub fn with_ttl(update: Update, ttl: Option<Ttl>) -> Update {
     match ttl.map(units::ttl_length) {
         Some(Some(ttl)) => update.ttl(ttl),
         Some(None) => update.forever(),
+        None => update,
+    }
+}
+
+/// Gives an update its due time, if there is one.
+pub fn with_due(update: Update, due: Option<JsonDue>) -> Update {
+    match due {
+        Some(JsonDue(DueTime::After(ms))) => update.due_in(Duration::from_millis(ms)),
+        Some(JsonDue(DueTime::At { time_ms, .. })) => {
+            update.due_at(SystemTime::UNIX_EPOCH + Duration::from_millis(time_ms))
+        }
         None => update,
     }
 }

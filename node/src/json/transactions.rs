@@ -8,12 +8,14 @@ use starling_client::{Bytes, Client, Keyspace, Step, StepResult, Transacted, Tra
 use starling_wire::{APPEND_EVENTS_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_STEPS_MAX};
 
 use super::bounded::{Element, Header, JsonText, List, NoText, attributes};
-use super::fields::with_ttl;
+use super::fields::{with_due, with_ttl};
 use super::updates::Changes;
-use super::{JsonBytes, JsonStamp, JsonTtl};
+use super::{JsonBytes, JsonDue, JsonStamp, JsonTtl};
 
 /// The longest text of a transaction: as JSON, a byte may take six.
 pub const TEXT_SIZE_MAX: usize = 7 * TRANSACTION_BYTES_MAX;
+/// The longest name of a step.
+const NAME_SIZE_MAX: usize = 256;
 const TOO_MANY: &str = "a transaction has at most 100 steps, and writes at most 1,024 events";
 
 #[derive(Deserialize)]
@@ -37,6 +39,7 @@ enum Action {
 #[serde(deny_unknown_fields)]
 struct WantedStep {
     action: Action,
+    name: Option<String>,
     keyspace: String,
     key: JsonBytes,
     payload: Option<JsonBytes>,
@@ -45,6 +48,7 @@ struct WantedStep {
     #[serde(default)]
     headers: NoText<List<Header>>,
     ttl: Option<JsonTtl>,
+    due: Option<JsonDue>,
     events: Option<NoText<List<WantedEvent>>>,
     // The members of `Changes`. Serde cannot flatten a struct that keeps JSON as text.
     #[serde(default)]
@@ -86,6 +90,7 @@ struct WantedEvent {
     #[serde(default)]
     headers: NoText<List<Header>>,
     ttl: Option<JsonTtl>,
+    due: Option<JsonDue>,
 }
 
 impl Element for WantedStep {
@@ -155,10 +160,11 @@ impl WantedStep {
     fn check_fields(&self, changes: &Changes) -> Result<(), String> {
         use Action::{Append, Delete, Put, Update};
         let change = changes.any_name();
-        let fields: [(&str, bool, &[Action]); 5] = [
+        let fields: [(&str, bool, &[Action]); 6] = [
             ("payload or json", self.payload.is_some() || self.json.0.is_some(), &[Put]),
             ("headers", !self.headers.0.elements.is_empty(), &[Put, Delete]),
             ("ttl", self.ttl.is_some(), &[Put, Update]),
+            ("due", self.due.is_some(), &[Put, Update]),
             ("events", self.events.is_some(), &[Append]),
             (change.unwrap_or_default(), change.is_some(), &[Update]),
         ];
@@ -174,8 +180,9 @@ impl WantedStep {
         let key = self.key.0;
         let mut step = match self.action {
             Action::Put | Action::Delete => {
-                let Self { payload, json, headers, ttl, .. } = self;
-                let event = WantedEvent { action: Some(self.action), payload, json, headers, ttl };
+                let Self { payload, json, headers, ttl, due, .. } = self;
+                let event =
+                    WantedEvent { action: Some(self.action), payload, json, headers, ttl, due };
                 append(&keyspace, key, vec![event])?
             }
             Action::Append => {
@@ -187,7 +194,8 @@ impl WantedStep {
             }
             Action::Update => {
                 let ttl = self.ttl.map(|it| it.0);
-                changes.apply(with_ttl(keyspace.update(key), ttl), ttl.is_some())?.into()
+                let update = with_due(with_ttl(keyspace.update(key), ttl), self.due);
+                changes.apply(update, ttl.is_some())?.into()
             }
             Action::Check => keyspace.check(key),
             Action::Read => keyspace.get(key).into(),
@@ -204,23 +212,31 @@ impl WantedStep {
         if let Some(NoText(revision)) = self.if_revision {
             step = step.if_revision(revision);
         }
-        Ok(step)
+        match self.name {
+            Some(name) if NAME_SIZE_MAX < name.len() => {
+                Err("a name has at most 256 bytes".to_owned())
+            }
+            Some(name) => Ok(step.name(name)),
+            None => Ok(step),
+        }
     }
 }
 
 fn append(keyspace: &Keyspace, key: Bytes, events: Vec<WantedEvent>) -> Result<Step, &'static str> {
     let mut append = keyspace.append(key);
-    for WantedEvent { action, payload, json, headers: NoText(headers), ttl } in events {
+    for WantedEvent { action, payload, json, headers: NoText(headers), ttl, due } in events {
         if payload.is_some() && json.0.is_some() {
             return Err("an event has either payload or json");
         }
         let payload = json.0.or(payload.map(|it| it.0));
         append = match action.unwrap_or(Action::Put) {
-            Action::Put => append.event_with(payload.unwrap_or_default(), attributes(headers, ttl)),
-            Action::Delete if payload.is_none() && ttl.is_none() => {
-                append.delete_with(attributes(headers, None))
+            Action::Put => {
+                append.event_with(payload.unwrap_or_default(), attributes(headers, ttl, due))
             }
-            Action::Delete => return Err("only a put has a payload or a ttl"),
+            Action::Delete if payload.is_none() && ttl.is_none() && due.is_none() => {
+                append.delete_with(attributes(headers, None, None))
+            }
+            Action::Delete => return Err("only a put has a payload, a ttl or a due time"),
             Action::Append | Action::Update | Action::Check | Action::Read => {
                 return Err("an event is a put or a delete");
             }

@@ -85,14 +85,18 @@ impl Changes {
 }
 
 /// The checked fields and operands of the member with this name.
-fn operands<'a>(
+pub(super) fn operands<'a>(
     name: &str,
     text: Option<&'a Bytes>,
 ) -> Result<BTreeMap<String, &'a RawValue>, String> {
     let Some(text) = text else { return Ok(BTreeMap::new()) };
     let (expected, fits): (&str, fn(&str) -> bool) = match name {
-        "add" | "min" | "max" => (r#"numbers, as {"stock":-1}"#, |it| Number::parse(it).is_some()),
-        "if_equal" | "if_not_equal" => (r#"values, as {"state":"placed"}"#, |_| true),
+        "add" | "min" | "max" | "was_min" | "was_max" => {
+            (r#"numbers, as {"stock":-1}"#, |it| Number::parse(it).is_some())
+        }
+        "if_equal" | "if_not_equal" | "was" | "was_not" | "became" => {
+            (r#"values, as {"state":"placed"}"#, |_| true)
+        }
         _ => (r#"arrays of elements, as {"tags":["red"]}"#, |it| it.starts_with('[')),
     };
     let wrong = || format!("{name} maps up to {UPDATE_STEPS_MAX} fields to {expected}");

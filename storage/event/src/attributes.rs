@@ -121,13 +121,19 @@ impl Attributes {
     /// # Errors
     /// [`ParseTtlError`] if the value of [`TTL_HEADER`] is not a time to live.
     pub fn ttl(bytes: &[u8]) -> Result<Option<Ttl>, ParseTtlError> {
+        Self::last_header(bytes, TTL_HEADER).map(Ttl::of_header).transpose()
+    }
+
+    /// Finds the last header with this name in encoded attributes, and returns its value.
+    #[expect(clippy::option_option, reason = "a header may be missing, or have no value")]
+    pub(crate) fn last_header<'a>(bytes: &'a [u8], wanted: &str) -> Option<Option<&'a [u8]>> {
         let mut last = None;
         let visited = visit(bytes, |(name, value)| {
-            if name == TTL_HEADER {
+            if name == wanted {
                 last = Some(value);
             }
         });
-        last.filter(|_| visited.is_ok()).map(Ttl::of_header).transpose()
+        last.filter(|_| visited.is_ok())
     }
 
     /// Checks that [`Self::decode`] accepts the bytes, without allocating memory.

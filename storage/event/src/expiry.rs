@@ -63,6 +63,10 @@ impl Ttl {
         value.and_then(|value| str::from_utf8(value).ok()).ok_or(ParseTtlError)?.parse()
     }
 
+    pub(crate) fn is_unit(text: &str) -> bool {
+        UNITS.iter().any(|(unit, _)| *unit == text)
+    }
+
     /// When a value that is written at `now_ms` expires.
     pub fn deadline_ms(self, now_ms: u64) -> Option<u64> {
         match self {

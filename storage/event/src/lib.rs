@@ -15,6 +15,7 @@ mod annotation;
 mod attributes;
 mod content;
 pub mod cut;
+mod due;
 mod erasure;
 mod expiry;
 mod kind;
@@ -38,6 +39,7 @@ pub use annotation::{Annotation, Part, SHORT_SPAN_MAX, SPAN_MAX, sibling};
 pub use attributes::{Attributes, AttributesTooLarge};
 pub use content::known_to_differ;
 pub use cut::{Ballot, Cut, LogId, Marks};
+pub use due::{DUE_HEADER, DueTime, ParseDueError, WAS_DUE_HEADER, room_to_fall_due};
 pub use erasure::{
     ERASED_HEADER, ERASED_PUT_HEADER, Erasure, ErasureReport, PurgeStage, Scope, erased_headers,
 };

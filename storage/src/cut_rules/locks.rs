@@ -53,9 +53,10 @@ impl CutBuilder<'_> {
             | OrderedWrite::Update(..)
             | OrderedWrite::Records(..)
             | OrderedWrite::Erasures(..) => taken.has_locks,
-            // Topics have no locks, and the other two rules look for locks themselves.
+            // Topics have no locks, and the other rules look for locks themselves.
             OrderedWrite::Batches { .. }
             | OrderedWrite::Expiries(..)
+            | OrderedWrite::DueValues(..)
             | OrderedWrite::Transaction(_) => false,
         };
         let is_retry =

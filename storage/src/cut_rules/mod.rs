@@ -27,6 +27,7 @@
 
 mod appends;
 mod conditions;
+mod due_values;
 mod expiries;
 mod locks;
 mod marks;

@@ -43,7 +43,7 @@ pub(super) fn transacted(outcome: Transacted, events: Vec<(Event, Option<Stamp>)
 
 fn too_large(place: usize) -> Evaluation {
     let failure = StepFailure::Rejected(RejectionReason::TooLarge.into());
-    transacted(Transacted::Refused(place, failure), Vec::new())
+    transacted(Transacted::Refused(place, failure, None), Vec::new())
 }
 
 /// An event of `key` that no request has made, to evaluate conditions with.
@@ -174,7 +174,8 @@ impl CutBuilder<'_> {
                     return Ok((ConditionOutcome::Interleaved, Vec::new()));
                 }
                 Err(failure) => {
-                    return Ok(transacted(Transacted::Refused(place, failure), Vec::new()));
+                    let found = self.value_found(step, now_ms, taken)?.map(Box::new);
+                    return Ok(transacted(Transacted::Refused(place, failure, found), Vec::new()));
                 }
                 Ok(step) => {
                     result_bytes += value_size(&step.result);
@@ -232,6 +233,19 @@ impl CutBuilder<'_> {
             }
         };
         Ok(Ok(Accepted { events, followed, result }))
+    }
+
+    /// The value for which a step was refused, unless the key has none or it is too large to return.
+    fn value_found(
+        &self,
+        step: &Step,
+        now_ms: u64,
+        taken: &mut Taken,
+    ) -> Result<Option<Event>, Error> {
+        let stored = self.replica.newest_stamp(self.log, &step.key)?;
+        let stored = stored.filter(|_| !taken.newest.contains_key(&step.key));
+        let newest = self.read(step, stored, now_ms, taken)?;
+        Ok(newest.filter(|it| it.action == Action::Put && it.payload.len() <= RESULT_BYTES_MAX))
     }
 
     /// The newest event of a step's key as a read shows it. It is the stored event with the stamp

@@ -1,6 +1,9 @@
 //! Evaluates updates. Each update becomes a put of the value that results from its JSON patch.
 
-use starling_event::{Rejected, RejectionReason, SNAPSHOT_HEADER, is_transaction_header};
+use starling_event::{
+    DUE_HEADER, Rejected, RejectionReason, SNAPSHOT_HEADER, WAS_DUE_HEADER, is_transaction_header,
+    room_to_fall_due,
+};
 
 use super::CutBuilder;
 use super::conditions::Verdict;
@@ -55,8 +58,8 @@ impl CutBuilder<'_> {
 }
 
 /// Applies the patch in `update` to the `old` value. A new key gets the update's headers and
-/// deadline. An existing value keeps its own, except that the update may set a new time to live,
-/// and that the headers which name a transaction are those of the update.
+/// deadline. An existing value keeps its own, except that the update may set a new time to live or
+/// due time, and that the headers which name a transaction are those of the update.
 pub(super) fn apply(
     update: &Event,
     old: Option<&Event>,
@@ -70,7 +73,13 @@ pub(super) fn apply(
     let headers_of =
         |event: &Event| Attributes::decode(&event.attributes).unwrap_or_default().headers;
     let mut headers = headers_of(old);
-    headers.retain(|(name, _)| name != SNAPSHOT_HEADER && !is_transaction_header(name));
+    headers.retain(|(name, _)| {
+        name != SNAPSHOT_HEADER && name != WAS_DUE_HEADER && !is_transaction_header(name)
+    });
+    if let Some(due) = headers_of(update).into_iter().find(|(name, _)| name == DUE_HEADER) {
+        headers.retain(|(name, _)| name != DUE_HEADER);
+        headers.push(due);
+    }
     headers.extend(headers_of(update).into_iter().filter(|(name, _)| is_transaction_header(name)));
     let mut timed = old;
     if let Some(ttl) = headers_of(update).into_iter().find(|(name, _)| name == TTL_HEADER)
@@ -86,7 +95,7 @@ pub(super) fn apply(
     let attributes = Attributes { headers, produced_ms: None }
         .encode()
         .ok()
-        .filter(|it| it.len() + Annotation::SIZE_MAX <= ATTRIBUTES_SIZE_MAX)
+        .filter(|it| it.len() + Annotation::SIZE_MAX + room_to_fall_due(it) <= ATTRIBUTES_SIZE_MAX)
         .and_then(|it| annotation.attach(&it));
     Ok(Event {
         attributes: attributes.ok_or(RejectionReason::TooLarge)?,

@@ -66,6 +66,7 @@ impl CutBuilder<'_> {
             OrderedWrite::Records(..)
             | OrderedWrite::Batches { .. }
             | OrderedWrite::Erasures(..)
+            | OrderedWrite::DueValues(..)
             | OrderedWrite::Expiries(..) => return false,
             OrderedWrite::Transaction(_) => unreachable!("its own rule compares a retry"),
         };

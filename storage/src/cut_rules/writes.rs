@@ -114,7 +114,7 @@ impl CutBuilder<'_> {
     ///
     /// This replica must have all earlier cuts, and every event of the written keys that a majority
     /// of the replicas has. `has_all` says whether it also has all events of the earlier cuts. If
-    /// not, no expiries are accepted.
+    /// not, no value expires or falls due.
     pub(crate) fn evaluate_writes(
         &mut self,
         writes: &[StampedWrite],
@@ -198,6 +198,10 @@ impl CutBuilder<'_> {
                         || self.lock_of(key, taken)?.is_some())
                 };
                 self.evaluate_expiries(events, now_ms, is_held_back)
+            }
+            OrderedWrite::DueValues(..) if !has_all => Ok(conflict(None)),
+            OrderedWrite::DueValues(events, expected) => {
+                self.evaluate_due_values((events, expected), now_ms, taken)
             }
             OrderedWrite::Transaction(write) => {
                 self.evaluate_transaction(write, now_ms, taken, evaluated)

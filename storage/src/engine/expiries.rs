@@ -1,8 +1,8 @@
-//! Finds the values whose time is over. `cut_rules` decides which of their expiries enter a cut. Locks
-//! have deadlines too, but do not expire: they are reported as overdue.
+//! Finds the values that expire or fall due now. `cut_rules` decides which of their events enter a cut.
+//! Locks have deadlines too, but do not expire: they are reported as overdue.
 //!
 //! Every replica sweeps its own schedule. It passes a value once the key has a newer version: a later
-//! write, or the tombstone of the expiry.
+//! write, the tombstone of the expiry, or the put that was made when the value fell due.
 //!
 //! Invariants:
 //!
@@ -37,36 +37,62 @@ const LOCK_SEARCH_STEPS_MAX: usize = 1 << 16;
 /// Bytes of keys at which the expiries of one log end.
 const KEY_BYTES_MAX: usize = 256 << 10;
 
-/// What has to expire.
+/// What has to expire or fall due.
 #[derive(Clone, Debug, Default)]
 pub struct Due {
-    /// The expiries of some logs, without stamps. Each begins with the first that is due there.
+    /// The writes for some logs, without stamps: for each log its expiries, its due values, or both.
     pub writes: Vec<OrderedWrite>,
     /// The locks that are still held after their deadlines.
     pub locks: Vec<Lock>,
     /// More may be due.
     pub more: bool,
-    /// Whether any value is going to expire.
+    /// Whether any value is going to expire or fall due.
     pub is_scheduled: bool,
 }
 
-fn expiry(log: LogId, slot: Slot, key: &[u8]) -> Event {
-    let (deadline_ms, role) = (Some(slot.deadline_ms), Role::Expiry { of: slot.stamp });
-    Event {
-        partition: log.partition,
-        keyspace: log.keyspace,
-        key: Bytes::copy_from_slice(key),
-        stamp: Stamp::ZERO,
-        request: RequestId::default(),
-        repeated: false,
-        action: Action::Delete,
-        attributes: Annotation { deadline_ms, role, ..Annotation::default() }.alone(),
-        payload: Bytes::new(),
+/// The events of an ordered write, and the versions that they are about.
+#[derive(Default)]
+struct Found {
+    events: Vec<Event>,
+    expected: Vec<Expected>,
+}
+
+impl Found {
+    fn add_expiry(&mut self, value: Event, deadline_ms: u64) {
+        let role = Role::Expiry { of: value.stamp };
+        let annotation =
+            Annotation { deadline_ms: Some(deadline_ms), role, ..Annotation::default() };
+        self.add(value, Action::Delete, annotation.alone());
+    }
+
+    /// The event only names the key. The cut reads the value.
+    fn add_due(&mut self, value: Event) {
+        self.add(value, Action::Put, Bytes::new());
+    }
+
+    fn add(&mut self, value: Event, action: Action, attributes: Bytes) {
+        self.expected.push(Expected::Version(value.stamp));
+        self.events.push(Event {
+            stamp: Stamp::ZERO,
+            request: RequestId::default(),
+            repeated: false,
+            action,
+            attributes,
+            payload: Bytes::new(),
+            ..value
+        });
+    }
+
+    fn into_write(
+        self,
+        kind: fn(Vec<Event>, Vec<Expected>) -> OrderedWrite,
+    ) -> Option<OrderedWrite> {
+        (!self.events.is_empty()).then(|| kind(self.events, self.expected))
     }
 }
 
 impl Storage {
-    /// The expiries of values whose deadlines are at or before `now_ms`, in other logs than the `skipped`
+    /// The writes for the values that expire or fall due at or before `now_ms`, in other logs than the `skipped`
     /// ones. The logs take turns.
     ///
     /// # Errors
@@ -83,7 +109,7 @@ impl Storage {
         let (mut due, mut steps) = (Due::default(), 0);
         for (log, from) in logs {
             self.swept_last = log;
-            due.writes.extend(self.sweep_log(log, from, now_ms, &mut steps, &mut due.locks)?);
+            self.sweep_log(log, from, now_ms, &mut steps, &mut due)?;
             if STEPS_MAX <= steps {
                 due.more = true;
                 break;
@@ -159,11 +185,11 @@ impl Storage {
         from: Slot,
         now_ms: u64,
         steps: &mut usize,
-        locks: &mut Vec<Lock>,
-    ) -> Result<Option<OrderedWrite>, Error> {
+        due: &mut Due,
+    ) -> Result<(), Error> {
         let view = self.tree.view();
         let (mut next, mut bytes) = (None, 0);
-        let (mut events, mut expected) = (Vec::new(), Vec::new());
+        let (mut expiries, mut due_values) = (Found::default(), Found::default());
         if !self.retentions.is_dropped(log.keyspace) {
             view.visit_schedule(log, from, |slot, key| {
                 let is_overdue = next.is_some_and(|it: Slot| OVERDUE_MS < now_ms - it.deadline_ms);
@@ -177,12 +203,19 @@ impl Storage {
                     let Some(lock) = self.lock_in_slot(&view, log, slot, key)? else {
                         return Ok(true);
                     };
-                    locks.push(lock);
-                } else if view.newest_stamp(log.partition, log.keyspace, key)? == Some(slot.stamp) {
-                    events.push(expiry(log, slot, key));
-                    expected.push(Expected::Version(slot.stamp));
+                    due.locks.push(lock);
                 } else {
-                    return Ok(true);
+                    let newest = view.newest_head(log.partition, log.keyspace, key)?;
+                    let Some(value) = newest.filter(|newest| newest.stamp == slot.stamp) else {
+                        return Ok(true);
+                    };
+                    if value.borrow().due_ms() != Some(slot.deadline_ms) {
+                        expiries.add_expiry(value, slot.deadline_ms);
+                    } else if slot.stamp < self.retentions.erasures.before(log.keyspace, key) {
+                        return Ok(true);
+                    } else {
+                        due_values.add_due(value);
+                    }
                 }
                 next.get_or_insert(slot);
                 bytes += key.len();
@@ -193,11 +226,13 @@ impl Storage {
             Some(next) => self.sweep()?.insert(log, next),
             None => self.sweep()?.remove(&log),
         };
-        Ok((!events.is_empty()).then_some(OrderedWrite::Expiries(events, expected)))
+        due.writes.extend(expiries.into_write(OrderedWrite::Expiries));
+        due.writes.extend(due_values.into_write(OrderedWrite::DueValues));
+        Ok(())
     }
 }
 
-/// Schedules an event that enters the tree, if it is a value that expires.
+/// Schedules an event that enters the tree, if it is a value that expires or is due later.
 pub(super) fn schedule(tree: &mut crate::tree::Tree, sweep: Option<&mut Sweep>, event: &Event) {
     let Some(slot) = Slot::of(&event.borrow()) else { return };
     tree.insert_all(&[slot.entry(&event.borrow())]);

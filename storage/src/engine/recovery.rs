@@ -115,7 +115,7 @@ fn shared_from(disk: &dyn Disk) -> Result<Option<Lsn>, Error> {
     Ok((newest.usage != Use::Own).then_some(Lsn(first)))
 }
 
-/// Adds the entry of an event to the schedule, if it is a value that expires.
+/// Adds the entry of an event to the schedule, if it is a value that expires or is due later.
 fn schedule(bulk: &mut Bulk, event: &EventRef<'_>) {
     if let Some(slot) = Slot::of(event).filter(|_| !mutation::is(Mutation::ForgetDeadlines)) {
         let entry = slot.entry(event);

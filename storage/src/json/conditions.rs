@@ -1,4 +1,4 @@
-//! [`OldValue`]: the value before an update, as the update's conditions read it.
+//! [`OldValue`]: a stored value as conditions read it, those of an update or of a selection.
 //!
 //! A condition looks into the value only as deep as its operand goes. Values are equal as their
 //! [`Identity`] says, but that of a whole object is never computed: conditions on the objects within
@@ -48,6 +48,12 @@ impl<'a> OldValue<'a> {
 
     /// Whether a field has the value `wanted`. A missing field counts as `null`.
     pub(super) fn has(&mut self, field: &Field, wanted: &str, parser: &mut Parser) -> bool {
+        let text = self.field(field, parser);
+        self.equals(text, wanted, 0, parser)
+    }
+
+    /// The text of a field, which is `null` if the field is missing.
+    pub(super) fn field(&mut self, field: &Field, parser: &mut Parser) -> &'a str {
         let mut text = self.text;
         for name in &field.0 {
             text = match &*self.parse(text, parser) {
@@ -55,7 +61,7 @@ impl<'a> OldValue<'a> {
                 Parsed::Array(_) | Parsed::Scalar(_) => "null",
             };
         }
-        self.equals(text, wanted, 0, parser)
+        text
     }
 
     fn parse(&mut self, part: &'a str, parser: &mut Parser) -> Rc<Parsed<'a>> {

@@ -14,6 +14,7 @@ mod number;
 mod parser;
 mod patch;
 mod patch_hash;
+mod predicate;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]
@@ -25,6 +26,7 @@ pub use number::Number;
 pub(crate) use parser::Parser;
 pub use patch::Patch;
 pub use patch_hash::patch_hash;
+pub use predicate::Predicate;
 
 /// Most objects on the way to a field. Each one is another pass over a part of the value.
 const DEPTH_MAX: usize = 16;

@@ -34,6 +34,9 @@ pub enum OrderedWrite {
     },
     /// [Expiries](crate::Role::Expiry), with the versions that they end. The cut may take only some.
     Expiries(Vec<Event>, Vec<Expected>),
+    /// Puts that only name keys, with the versions that have fallen due. The cut fills in the values,
+    /// and may take only some.
+    DueValues(Vec<Event>, Vec<Expected>),
     /// The deletes of an erasure, each with its own request. The cut leaves out those that the log has.
     Erasures(Vec<Event>, Vec<Expected>),
     /// One phase of a transaction.
@@ -54,6 +57,7 @@ impl OrderedWrite {
             Self::Append(events, expected, ..)
             | Self::Records(events, expected)
             | Self::Erasures(events, expected)
+            | Self::DueValues(events, expected)
             | Self::Expiries(events, expected) => (events, expected),
             Self::Batches { events, .. } => (events, &[]),
             Self::Transaction(_) => (&[], &[]),
@@ -69,6 +73,7 @@ impl OrderedWrite {
             Self::Append(events, expected, ..)
             | Self::Records(events, expected)
             | Self::Erasures(events, expected)
+            | Self::DueValues(events, expected)
             | Self::Expiries(events, expected) => (events, expected),
             Self::Batches { events, .. } => (events, &mut []),
             Self::Transaction(_) => (&mut [], &mut []),
@@ -125,6 +130,7 @@ impl OrderedWrite {
             | Self::Update(..)
             | Self::Records(..)
             | Self::Erasures(..)
+            | Self::DueValues(..)
             | Self::Expiries(..) => false,
         }
     }
@@ -135,6 +141,7 @@ impl OrderedWrite {
             Self::Conditional(..)
             | Self::Batches { .. }
             | Self::Expiries(..)
+            | Self::DueValues(..)
             | Self::Transaction(_) => true,
             Self::Append(_, expected, checks, _) => {
                 !checks.is_empty() || expected.iter().any(|it| it.is_condition())

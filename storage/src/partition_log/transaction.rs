@@ -125,8 +125,9 @@ pub enum Effect {
 pub enum Transacted {
     /// The steps were applied, locked or finished. There is a result for each.
     Done(Vec<StepResult>),
-    /// The step at this place does not hold. Nothing was written.
-    Refused(usize, StepFailure),
+    /// The step at this place does not hold. Nothing was written. The event is the value of the
+    /// step's key, if it has one.
+    Refused(usize, StepFailure, Option<Box<Event>>),
     /// The locks are gone. Says whether all of them were still held.
     Released(bool),
     /// No lock was taken, because the keys already have the events of these steps. This is the stamp of

@@ -1,4 +1,4 @@
-//! The schedule: an entry for each value that expires, in the order of their deadlines.
+//! The schedule: an entry for each value that expires or is due later, in the order of their times.
 //!
 //! The entries of a log are [marks] in a partition of their own, so no read of the log's
 //! keys passes them, and replicas do not compare them. See `FORMAT.md`, "Expiry".
@@ -11,6 +11,7 @@
 
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
+use starling_mutation::{self as mutation, Mutation};
 
 use super::view::{TreeView, no_internal_key};
 use super::{internal_key, marks};
@@ -24,9 +25,12 @@ const PARTITION_BIT: u32 = 1 << 31;
 const STAMP: Stamp = Stamp::new(marks::HORIZON_GREATEST.time, NodeId(0));
 
 impl Slot {
-    /// That of a value that expires.
+    /// That of a value that expires or is due later. It has the earlier of the two times: a value
+    /// that falls due is put again, and the new put gets a slot for its expiry.
     pub(crate) fn of(value: &EventRef<'_>) -> Option<Self> {
-        Some(Self { deadline_ms: value.deadline_ms()?, stamp: value.stamp })
+        let due_ms = value.due_ms().filter(|_| !mutation::is(Mutation::DueUnscheduled));
+        let deadline_ms = value.deadline_ms().into_iter().chain(due_ms).min()?;
+        Some(Self { deadline_ms, stamp: value.stamp })
     }
 
     fn key(self) -> Vec<u8> {

@@ -20,6 +20,7 @@ mod conditional;
 mod consumers;
 mod convergence;
 mod damage;
+mod due;
 mod durability;
 mod erasure;
 mod errors;
@@ -127,6 +128,8 @@ pub enum Guarantee {
     Queues,
     /// G29: transactions are strictly serializable.
     Transactions,
+    /// G30: a value is a job at its due time, unless its key was written again.
+    Due,
     /// G1: all home replicas have everything in the end.
     Convergence,
     /// G13: memory is bounded.
@@ -164,6 +167,7 @@ impl Guarantee {
             Self::Sink => "G27 Sink",
             Self::Queues => "G28 Queues",
             Self::Transactions => "G29 Transactions",
+            Self::Due => "G30 Due values",
             Self::Convergence => "G1 Ack (convergence)",
             Self::Memory => "G13 Bad input (bounded memory)",
         }
@@ -203,7 +207,7 @@ impl fmt::Display for Violation {
 pub type Checker = fn(&Facts<'_>) -> Vec<Violation>;
 
 /// All checkers; those whose findings explain the others come first.
-pub const CHECKERS: [(&str, Checker); 33] = [
+pub const CHECKERS: [(&str, Checker); 34] = [
     ("survival", survival::check),
     ("bounds", bounds::check),
     ("membership", membership::check),
@@ -232,6 +236,7 @@ pub const CHECKERS: [(&str, Checker); 33] = [
     ("indexes", indexes::check),
     ("erasure", erasure::check),
     ("sink", sink::check),
+    ("due", due::check),
     ("queues", queues::check),
     ("transactions", transactions::check),
     ("progress", progress::check),

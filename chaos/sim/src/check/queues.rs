@@ -18,6 +18,7 @@ use starling_core::groups::records::GROUPS;
 use starling_storage::Marks;
 use starling_wire::Verdict;
 
+use super::due::is_selected;
 use super::evidence::seconds;
 use super::local_log::RECOGNIZED_MS;
 use super::{Excuse, Facts, Guarantee, Violation};
@@ -55,7 +56,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
     violations
 }
 
-fn lost_from_us(facts: &Facts<'_>, queue: &QueueHistory) -> Option<u64> {
+pub(super) fn lost_from_us(facts: &Facts<'_>, queue: &QueueHistory) -> Option<u64> {
     [GROUPS, queue.keyspace].iter().any(|it| facts.may_have_lost(it, 0, 0)).then_some(())?;
     let first = facts.history.incidents.iter().find(|it| {
         matches!(
@@ -124,7 +125,9 @@ impl Judge<'_, '_> {
             let what = format!("has a dead letter for job {place:?}, which it never handed out");
             return Some(self.violation(listed_us, &what, &[place]));
         }
-        job.verdicts.iter().all(|it| it.verdict != Verdict::Release).then_some(())?;
+        let keeps_attempt =
+            |it: &SentVerdict| matches!(it.verdict, Verdict::Release | Verdict::Postpone { .. });
+        (!job.verdicts.iter().any(keeps_attempt)).then_some(())?;
         let same = job.handouts.windows(HANDOUTS_OF_ATTEMPT).find(|same| {
             same.iter().all(|it| {
                 it.attempt == same[0].attempt
@@ -157,7 +160,7 @@ impl Judge<'_, '_> {
         let may_end_attempt = |sent: &&SentVerdict| match sent.verdict {
             Verdict::GiveUp { .. } => true,
             Verdict::Retry { .. } | Verdict::Extend { .. } => sent.attempt >= last.attempt,
-            Verdict::Done | Verdict::Release => false,
+            Verdict::Done | Verdict::Release | Verdict::Postpone { .. } => false,
         };
         // Later attempts may have been handed out in answers that were lost.
         let of_last = job.handouts.iter().filter(|handout| handout.attempt == last.attempt);
@@ -238,9 +241,14 @@ impl Judge<'_, '_> {
         let mut known = BTreeMap::new();
         for (partition, id) in (0..).zip(self.facts.logs_of(self.queue.keyspace)) {
             let copies = self.facts.history.replicas.values().filter_map(|it| it.logs.get(&id));
-            for logged in copies.flat_map(|it| &it.events) {
+            for (log, logged) in
+                copies.flat_map(|it| it.events.iter().map(|logged| (&it.events, logged)))
+            {
                 let event = &logged.change.event;
-                if !event.is_hole() && self.is_job(logged.marks) {
+                if !event.is_hole()
+                    && self.is_job(logged.marks)
+                    && is_selected(self.queue, log, logged)
+                {
                     let offsets = logged.offset..logged.next();
                     known.extend(offsets.map(|it| ((partition, it), event.payload.clone())));
                 }

@@ -6,6 +6,8 @@ use bytes::Bytes;
 use starling_clock::NodeId;
 use starling_wire::{LogEvent, QueueProgress, QueueSettings, Verdict};
 
+use super::TimedWrite;
+
 /// The partition and the offset of a job.
 pub type JobPlace = (u32, u64);
 
@@ -18,6 +20,11 @@ pub struct Queuing {
     pub written: &'static str,
     /// Puts and appends, in the order in which they began.
     pub writes: Vec<QueuedWrite>,
+    /// The keyspace of `reminders`.
+    pub reminded: &'static str,
+    /// Puts and deletes, in the order in which they began. The `ttl_ms` of a put is its delay, if it is
+    /// due later.
+    pub reminders: Vec<TimedWrite>,
     /// There was no fault before this time.
     pub calm_until_us: u64,
 }
@@ -42,6 +49,8 @@ pub struct QueueHistory {
     pub name: &'static str,
     /// Its settings. Only whether it is paused changes.
     pub settings: QueueSettings,
+    /// If it has a filter: the state that a key must get for an event to be a job.
+    pub became: Option<&'static str>,
     /// The jobs that a worker or an operator has seen.
     pub jobs: BTreeMap<JobPlace, JobHistory>,
     /// How far it was when it was last described.
@@ -73,6 +82,8 @@ pub struct JobHistory {
     pub listed_us: Option<u64>,
     /// When an operator first asked to retry its dead letter.
     pub retried_us: Option<u64>,
+    /// When an operator first asked to end its wait.
+    pub hurried_us: Option<u64>,
 }
 
 /// A job in the answer to a request.

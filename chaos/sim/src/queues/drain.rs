@@ -19,6 +19,7 @@ impl World {
     /// See the module documentation.
     pub(crate) fn drain_queues(&mut self) {
         self.queues.is_draining = true;
+        self.settle_reminders();
         for queue in 0..self.queues.created {
             let ending = self.drain_queue(queue);
             self.history.queuing.queues[queue].ending =

@@ -3,8 +3,9 @@
 //! ```text
 //! requests   sends a request, and records its answer
 //! writers    puts and appends of a few keys, some of which are repeated
+//! reminders  values that are due later, and the writes that move and cancel them
 //! workers    take jobs and give verdicts, or vanish
-//! operator   pauses queues, and retries and drops dead letters
+//! operator   pauses queues, hurries and gives up jobs, and retries and drops dead letters
 //! drain      empties the queues at the end of a run
 //! ```
 //!
@@ -15,6 +16,7 @@
 
 mod drain;
 mod operator;
+mod reminders;
 mod requests;
 mod workers;
 mod writers;
@@ -24,8 +26,8 @@ use std::collections::BTreeMap;
 use rand::RngExt;
 use starling_core::types::ConnectionId;
 use starling_wire::{
-    KeyspaceSettings, Layout, LogRetention, QueueRequest, QueueSetting, QueueSettings, Request,
-    Response,
+    JobFilter, KeyspaceSettings, Layout, LogRetention, QueueRequest, QueueSetting, QueueSettings,
+    Request, Response,
 };
 
 use crate::erasures::{TABLE, TOPIC};
@@ -49,8 +51,8 @@ const TICK_US: u64 = 25_000;
 /// What these clients know and wait for. Queues are named by their indexes in the history.
 #[derive(Default)]
 pub(crate) struct QueueClients {
-    /// The request that creates the keyspace, until it is acknowledged.
-    uncreated: Option<Request>,
+    /// The requests that create the keyspaces, until they are acknowledged.
+    uncreated: BTreeMap<&'static str, Request>,
     /// The queues before this one exist.
     created: usize,
     awaited: BTreeMap<u64, Awaited>,
@@ -72,6 +74,7 @@ impl World {
     pub(crate) fn start_queues(&mut self) {
         let is_short = self.random.random_ratio(1, 4);
         self.plan_queues(if is_short { LogRetention::AgeMs(1_000) } else { LogRetention::Forever });
+        self.plan_reminders();
         for keyspace in [TABLE, TOPIC] {
             if self.history.keyspaces.contains_key(keyspace) {
                 self.plan_queue(keyspace, false);
@@ -85,17 +88,21 @@ impl World {
 
     /// Declares the keyspace of the writers, with an ordered queue and an unordered one.
     pub(crate) fn plan_queues(&mut self, log_retention: LogRetention) {
+        self.plan_queued_keyspace(ORDERS, log_retention);
+        self.history.queuing.written = ORDERS;
+        self.plan_queue(ORDERS, false);
+        self.plan_queue(ORDERS, true);
+    }
+
+    fn plan_queued_keyspace(&mut self, name: &'static str, log_retention: LogRetention) {
         let settings = KeyspaceSettings {
             replication: u8::try_from(self.nodes.len().min(3)).expect("at most 3"),
             partitions: PARTITIONS,
             log_retention,
             ..KeyspaceSettings::default()
         };
-        let request = self.declare_keyspace(ORDERS, (settings, Layout::default()), PARTITIONS);
-        self.queues.uncreated = Some(request);
-        self.history.queuing.written = ORDERS;
-        self.plan_queue(ORDERS, false);
-        self.plan_queue(ORDERS, true);
+        let request = self.declare_keyspace(name, (settings, Layout::default()), PARTITIONS);
+        self.queues.uncreated.insert(name, request);
     }
 
     /// Times are short and limits small, so that some seconds reach them all.
@@ -118,13 +125,21 @@ impl World {
     /// all exist.
     pub(crate) fn create_queues(&mut self) -> Option<u64> {
         let queue = self.queues.created;
-        let settings = self.history.queuing.queues.get(queue)?.settings;
+        let &QueueHistory { keyspace, settings, became, .. } =
+            self.history.queuing.queues.get(queue)?;
         let node = self.any_node();
-        if let Some(request) = self.queues.uncreated.clone() {
+        if let Some(request) = self.queues.uncreated.get(keyspace).cloned() {
             let name = (self.new_request(), 0);
-            return Some(self.post_queuing(node, name, request, Awaited::Keyspace));
+            return Some(self.post_queuing(node, name, request, Awaited::Keyspace(keyspace)));
         }
-        let request = QueueRequest::Create(settings.to_list().into());
+        let settings = settings.to_list().into();
+        let request = match became {
+            Some(state) => {
+                let filter = JobFilter::new().became("state", format!("{state:?}"));
+                QueueRequest::CreateFiltered(settings, Box::new(filter))
+            }
+            None => QueueRequest::Create(settings),
+        };
         Some(self.ask_queue(node, queue, request, Awaited::Creation(queue)))
     }
 
@@ -134,6 +149,7 @@ impl World {
         }
         if self.create_queues().is_none() {
             self.write_orders();
+            self.write_reminders();
             self.let_workers_act();
             self.operate_queues();
         }

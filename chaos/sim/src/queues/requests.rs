@@ -8,7 +8,8 @@ use starling_wire::{
     JobReceipt, LeasedJob, QueueRequest, QueueResponse, Request, Response, Verdict, codec,
 };
 
-use super::{ORDERS, QUEUES};
+use super::QUEUES;
+use crate::erasures::{TABLE, TOPIC};
 use crate::history::{Handout, JobHistory, JobPlace, Look, SentVerdict};
 use crate::requests::plain_header;
 use crate::world::World;
@@ -19,9 +20,11 @@ pub(super) const TIMEOUT_MS: u32 = 2_500;
 /// Where the answer to a request belongs. Numbers are indexes in the history.
 #[derive(Debug)]
 pub(super) enum Awaited {
-    Keyspace,
+    Keyspace(&'static str),
     Creation(usize),
     Write(usize),
+    /// A write of a reminder, and its attempt.
+    Reminder(usize, usize),
     Jobs(Receiving),
     /// The queue, and for each verdict its job and its index among the verdicts on that job.
     Verdicts(usize, Vec<(JobPlace, usize)>),
@@ -134,7 +137,12 @@ impl World {
             self.queues.answer = Some(response.clone());
         }
         match (self.queues.awaited.remove(&id).expect("a request is answered once"), response) {
-            (Awaited::Keyspace, Response::KeyspaceCreated { .. }) => self.queues.uncreated = None,
+            (Awaited::Keyspace(name), Response::KeyspaceCreated { .. }) => {
+                _ = self.queues.uncreated.remove(name)
+            }
+            (Awaited::Reminder(index, attempt), response) => {
+                self.note_reminder(index, attempt, &response)
+            }
             (Awaited::Creation(queue), Response::Queue(QueueResponse::Settings(_))) => {
                 self.queues.created = self.queues.created.max(queue + 1);
             }
@@ -184,8 +192,9 @@ impl World {
                 Handout { node, from_us, to_us, attempt: receipt.attempt, event: event.clone() };
             self.job_mut(queue, (receipt.partition, receipt.offset)).handouts.push(handout);
         }
-        // The checker of erasures judges the values of the other keyspaces.
-        if !jobs.is_empty() && self.history.queuing.queues[queue].keyspace != ORDERS {
+        // The checker of erasures judges the values of its keyspaces.
+        if !jobs.is_empty() && [TABLE, TOPIC].contains(&self.history.queuing.queues[queue].keyspace)
+        {
             let mut bytes = Vec::new();
             for job in jobs {
                 codec::encode(job, &mut bytes);

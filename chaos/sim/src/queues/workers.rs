@@ -109,6 +109,8 @@ impl World {
             ],
             5 => vec![(late_ms, Verdict::Done)],
             6 => vec![(soon_ms, Verdict::Done), (late_ms, Verdict::Done)],
+            7 => vec![(soon_ms, Verdict::Postpone { delay_ms: late_ms / 2 })],
+            8 => vec![(soon_ms, Verdict::Postpone { delay_ms: soon_ms }), (late_ms, retry(None))],
             _ => vec![(soon_ms, Verdict::Done)],
         }
     }

@@ -59,7 +59,7 @@ fn letters(world: &mut Script) -> Vec<DeadJob> {
 fn describe(world: &mut Script, id: u64) -> (u64, u64, QueueGaps) {
     let (partitions, gaps) = match ask(world, id, QueueRequest::Describe) {
         QueueResponse::Described { partitions, .. } => (partitions, QueueGaps::default()),
-        QueueResponse::DescribedWithGaps { partitions, gaps, .. } => (partitions, gaps[0]),
+        QueueResponse::DescribedInFull { partitions, gaps, .. } => (partitions, gaps[0]),
         other => panic!("{other:?} to a description"),
     };
     (partitions[0].backlog, partitions[0].dead, gaps)

@@ -27,6 +27,7 @@ from ._records import (
     DeadLetter,
     Erased,
     Index,
+    OpenJob,
     Page,
     QueueInfo,
     QueuePartition,
@@ -36,6 +37,7 @@ from ._records import (
     Updated,
     Written,
 )
+from ._selection import Conditions, Filter
 from ._serving import Worker
 from ._transaction import AsyncTransaction, Step
 from ._writes import Delete, Event, Get, Part, Put, Tombstone
@@ -53,12 +55,14 @@ __all__ = [
     "Change",
     "Client",
     "Committed",
+    "Conditions",
     "Conflict",
     "DeadLetter",
     "Delete",
     "Erased",
     "Error",
     "Event",
+    "Filter",
     "Gap",
     "Get",
     "Index",
@@ -67,6 +71,7 @@ __all__ = [
     "Lease",
     "LeaseLost",
     "Member",
+    "OpenJob",
     "OutcomeUnknown",
     "Page",
     "Part",

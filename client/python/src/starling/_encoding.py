@@ -19,6 +19,8 @@ Headers = Mapping[str, Key | None] | Sequence[tuple[str, Key | None]]
 Level = Literal["any", "one", "two", "quorum", "all"] | int
 Durability = Literal["sync", "interval"]
 Ttl = float | timedelta | Literal["forever"]
+# A delay in seconds, or a time.
+Due = float | timedelta | datetime
 # A stamp, a time, or an age such as "5m".
 When = str | datetime
 
@@ -83,6 +85,10 @@ def milliseconds(seconds: float) -> int:
     return math.ceil(seconds * 1000)
 
 
+def duration_ms(duration: float | timedelta) -> int:
+    return milliseconds(duration.total_seconds() if isinstance(duration, timedelta) else duration)
+
+
 def time_text(time: datetime) -> str:
     return time.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
@@ -90,7 +96,23 @@ def time_text(time: datetime) -> str:
 def ttl_text(ttl: Ttl | None) -> str | None:
     if ttl is None or isinstance(ttl, str):
         return ttl
-    return f"{milliseconds(ttl.total_seconds() if isinstance(ttl, timedelta) else ttl)}ms"
+    return f"{duration_ms(ttl)}ms"
+
+
+def due_text(due: Due | None) -> str | None:
+    if due is None:
+        return None
+    if isinstance(due, datetime):
+        return time_text(due)
+    if not isinstance(due, int | float | timedelta):
+        raise TypeError(f"expected seconds, a timedelta or a datetime as the due time, not {type(due).__name__}")
+    # A delay that was computed from a time in the past means now.
+    return f"{max(0, duration_ms(due))}ms"
+
+
+def present(**fields: object) -> Json:
+    """Leaves out the fields that are None. Nodes refuse the fields of later releases, even without a value."""
+    return {name: value for name, value in fields.items() if value is not None}
 
 
 def segment(name: str) -> str:

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from typing import Literal
 
 from ._encoding import Json, key_text
+from ._records import Record
 
 Kind = Literal["nothing_happened", "unknown", "change_request", "try_elsewhere"]
 REJECTIONS = {
@@ -63,26 +64,36 @@ class Refused(Error):
     kind = "change_request"
 
 
-class Conflict(Refused):
+class StepRefusal(Refused):
+    """What `Conflict` and `Rejected` tell about the step that has refused a transaction.
+
+    `step` is its place, from 0, and `step_name` the `name` that the program gave it. `found` is the value of its key:
+    None if the key has none, or if the user may not read it. Outside a transaction, all three are None.
+    """
+
+    step: int | None = None
+    step_name: str | None = None
+    found: Record | None = None
+
+    def _read_step(self, problem: Json) -> None:
+        self.step = problem.get("step")
+        self.step_name = problem.get("name")
+        self.found = Record(problem["found"] | {"key": problem["key"]}) if "found" in problem else None
+
+
+class Conflict(StepRefusal):
     """A condition on `key` does not hold, so nothing was written.
 
-    `newest` and `revision` are the stamp and the revision of the key's newest version, if it has one. In a
-    transaction, `step` is the place of the step with that condition, from 0.
+    `newest` and `revision` are the stamp and the revision of the key's newest version, if it has one.
     """
 
     key: str | None = None
     newest: str | None = None
     revision: int | None = None
-    step: int | None = None
 
 
-class Rejected(Refused):
-    """An update cannot be applied to the current value, for example because of `min`, `max` or `if_equal`.
-
-    In a transaction, `step` is the place of that update, from 0.
-    """
-
-    step: int | None = None
+class Rejected(StepRefusal):
+    """An update cannot be applied to the current value, for example because of `min`, `max` or `if_equal`."""
 
 
 class RequestDiffers(Refused):
@@ -142,12 +153,12 @@ def of_problem(problem: Json) -> Refused | Unavailable:
         return Unavailable(detail, code)
     if code in REJECTIONS:
         rejected = Rejected(detail, code)
-        rejected.step = problem.get("step")
+        rejected._read_step(problem)
         return rejected
     if status != 412:
         return Refused(detail, code)
     conflict = Conflict(detail, code)
-    conflict.step = problem.get("step")
+    conflict._read_step(problem)
     conflict.key = key_text(problem["key"]) if "key" in problem else None
     conflict.newest = problem.get("newest")
     conflict.revision = problem.get("revision")

@@ -30,6 +30,7 @@ class Consuming:
     event_timeout: float | None
     auto_commit: bool
     once: bool
+    previous: bool
     on_gap: _changes.OnGap | None
 
 
@@ -231,6 +232,7 @@ class AsyncMember:
             return
         query = {"from": generation.delivered, "partition": ",".join(map(str, generation.partitions)), "follow": True}
         keyspace = f"keyspaces/{segment(generation.keyspace)}"
+        query["previous"] = self._options.previous or None
         async with aclosing(_changes.read(self._cluster, keyspace, query, self._options.once)) as stream:
             async for lines in stream:
                 batch: list[Change] = []

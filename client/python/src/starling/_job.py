@@ -1,12 +1,13 @@
 """A job: one attempt at an event of a queue, and the verdicts on it."""
 
+from datetime import timedelta
 from time import monotonic
 from types import TracebackType
 from typing import Self
 
 from ._claims import Claim, failure
 from ._cluster import log
-from ._encoding import Json, milliseconds
+from ._encoding import Json, duration_ms, milliseconds
 from ._records import Change
 
 
@@ -76,6 +77,10 @@ class AsyncJob(BaseJob):
         After its last attempt, the job becomes a dead letter with this `error`.
         """
         await self._end(failure("retry", error) | {"delay_ms": None if delay is None else milliseconds(delay)})
+
+    async def postpone(self, delay: float | timedelta) -> None:
+        """Lets the job come again after `delay` seconds, at most 7 days, without using up an attempt."""
+        await self._end({"verdict": "postpone", "delay_ms": max(0, duration_ms(delay))})
 
     async def give_up(self, error: str = "") -> None:
         """Makes the job a dead letter now."""

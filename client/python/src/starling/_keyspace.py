@@ -10,6 +10,7 @@ from . import _batch, _changes, _erasing, _pages
 from ._call import Call
 from ._cluster import Cluster
 from ._encoding import (
+    Due,
     Durability,
     Headers,
     Json,
@@ -18,6 +19,7 @@ from ._encoding import (
     Ttl,
     Value,
     When,
+    due_text,
     dumps,
     headers_json,
     key_bytes,
@@ -29,9 +31,10 @@ from ._encoding import (
 from ._errors import Refused, Unavailable
 from ._group import AsyncMember, Consuming
 from ._lease import AsyncLease
-from ._pages import HistoryOptions, QueryOptions, Scalar, ScanOptions
+from ._pages import FieldBounds, HistoryOptions, KeyBounds, QueryOptions, Scalar, ScanOptions
 from ._queue import AsyncQueue
 from ._records import Appended, Change, Erased, Index, Page, Record, Updated, Written
+from ._selection import Conditions, Filter, filter_json
 from ._updates import Amounts, FieldOptions, changes_of
 from ._writes import Delete, Events, Get, Part, Put
 
@@ -78,6 +81,7 @@ class AsyncKeyspace:
         *,
         headers: Headers = (),
         ttl: Ttl | None = None,
+        due: Due | None = None,
         if_absent: bool = False,
         if_version: str | None = None,
         level: Level | None = None,
@@ -90,8 +94,11 @@ class AsyncKeyspace:
         The value expires after `ttl`, which defaults to the keyspace's time to live. With `if_absent`, the key must
         have no value; with `if_version`, its newest event must have that stamp. Raises `Conflict` if the condition does
         not hold.
+
+        With `due` (a delay or a time), the value is stored at once, but queues hand it out only then, unless the key is
+        written again before. Its time to live counts from then.
         """
-        query = {"key": key_bytes(key), "level": level, "durability": durability}
+        query = {"key": key_bytes(key), "due": due_text(due), "level": level, "durability": durability}
         head = {
             "if-match": tag(if_version),
             "if-none-match": "*" if if_absent else None,
@@ -154,6 +161,7 @@ class AsyncKeyspace:
         min: Amounts | None = None,
         max: Amounts | None = None,
         ttl: Ttl | None = None,
+        due: Due | None = None,
         if_exists: bool = False,
         if_version: str | None = None,
         request_id: str | None = None,
@@ -166,13 +174,14 @@ class AsyncKeyspace:
         bounds of the result. `remove`, `append` and `include` map arrays to lists of elements; `include` appends only
         those that the array lacks. `if_equal` and `if_not_equal` map fields to the values that they must have, or must
         not have, beforehand. The merge patch `initial` and `initial_ttl` apply only if the key has no value.
+        A value that is due later keeps its time, unless `due` gives it another.
 
         Raises `Rejected` if the update cannot be applied, for example because of a bound or of `if_equal`, and
         `Conflict` if `if_exists` or `if_version` does not hold.
         """
         if if_exists and if_version is not None:
             raise TypeError("expected either if_exists or if_version")
-        query: Json = {"key": key_bytes(key)}
+        query: Json = {"key": key_bytes(key), "due": due_text(due)}
         for name, amounts in [("add", add), ("min", min), ("max", max)]:
             query[name] = [f"{field}={number}" for field, number in (amounts or {}).items()] or None
         head = {"if-match": "*" if if_exists else tag(if_version), "starling-ttl": ttl_text(ttl)}
@@ -258,6 +267,7 @@ class AsyncKeyspace:
         cursor: str | None = None,
         timeout: float | None = None,
         at: When | None = None,
+        **conditions: Unpack[Conditions],
     ) -> AsyncGenerator[Record]:
         """Yields the current value of each key with this prefix.
 
@@ -266,13 +276,18 @@ class AsyncKeyspace:
         `cursor` continues after a page of `scan_page`. `timeout` is for each page.
 
         With `at` (a stamp, a time, an age such as "5m", or "now"), yields the values that the keys had at that moment.
+        With `Conditions`, yields only the values that meet them.
         """
-        listing = _pages.scan(prefix, gte, lt, descending, level, page_size, cursor, timeout, at)
+        listing = _pages.scan(prefix, gte, lt, descending, level, page_size, cursor, timeout, at, **conditions)
         return listing.records(self._cluster, self._path)
 
     async def scan_page(self, prefix: Key = "", **options: Unpack[ScanOptions]) -> Page:
         """Returns one page of `scan`, with the cursor of the next."""
         return await _pages.scan(prefix, **options).page(self._cluster, self._path)
+
+    async def scan_count(self, prefix: Key = "", *, timeout: float | None = None, **options: Unpack[KeyBounds]) -> int:
+        """Returns the number of records that `scan` would yield, without fetching them."""
+        return await _pages.scan(prefix, timeout=timeout, **options).count(self._cluster, self._path)
 
     def query(
         self,
@@ -287,19 +302,25 @@ class AsyncKeyspace:
         page_size: int | None = None,
         cursor: str | None = None,
         timeout: float | None = None,
+        **conditions: Unpack[Conditions],
     ) -> AsyncGenerator[Record]:
         """Yields the records whose indexed field equals a value or lies within bounds, in the order of that field.
 
         In an index of several fields, the values are those of the first fields, and the bounds are about the next one.
         The query first waits until the index has all earlier writes. With `wait=False`, recent records may be missing.
-        `cursor` continues after a page of `query_page`. `timeout` is for each page.
+        `cursor` continues after a page of `query_page`. `timeout` is for each page. With `Conditions` on any fields, it
+        yields only the records that also meet those.
         """
-        listing = _pages.query(index, equal_to, gte, gt, lte, lt, descending, wait, page_size, cursor, timeout)
+        listing = _pages.query(index, equal_to, gte, gt, lte, lt, descending, wait, page_size, cursor, timeout, **conditions)
         return listing.records(self._cluster, self._path)
 
     async def query_page(self, index: str, *equal_to: Scalar, **options: Unpack[QueryOptions]) -> Page:
         """Returns one page of `query`, with the cursor of the next."""
         return await _pages.query(index, equal_to, **options).page(self._cluster, self._path)
+
+    async def query_count(self, index: str, *equal_to: Scalar, timeout: float | None = None, **options: Unpack[FieldBounds]) -> int:
+        """Returns the number of records that `query` would yield, without fetching them."""
+        return await _pages.query(index, equal_to, timeout=timeout, **options).count(self._cluster, self._path)
 
     async def changes(
         self,
@@ -311,6 +332,7 @@ class AsyncKeyspace:
         only: Literal["put", "delete"] | None = None,
         hidden: bool = False,
         once: bool = False,
+        previous: bool = False,
         on_caught_up: Callable[[], object] | None = None,
         on_gap: _changes.OnGap | None = None,
     ) -> AsyncGenerator[Change]:
@@ -320,13 +342,15 @@ class AsyncKeyspace:
         stream ends at the end of the logs instead of waiting for new events. `on_caught_up` is called once, when the
         stream first reaches that end. `hidden` includes events that arrived after a newer event of their key.
         `once` includes those too, and leaves out the further events of a write that was retried, so that each write
-        comes exactly once. The last event of a key is then not always its value.
+        comes exactly once. The last event of a key is then not always its value. With `previous`, each change has
+        the value that its key had before.
 
         Raises `Gap` if some events are no longer kept. If `on_gap` is given, it is called with the `Gap` instead, and
         the stream continues.
         """
         chosen = None if partitions is None else ",".join(map(str, partitions))
         query = {"from": start, "follow": follow, "prefix": prefix, "partition": chosen, "only": only, "hidden": hidden}
+        query["previous"] = previous or None
         async with aclosing(_changes.read(self._cluster, self._path, query, once)) as stream:
             async for lines in stream:
                 for line in lines:
@@ -349,6 +373,7 @@ class AsyncKeyspace:
         event_timeout: float | None = None,
         auto_commit: bool = True,
         once: bool = False,
+        previous: bool = False,
         on_gap: _changes.OnGap | None = None,
     ) -> AsyncMember:
         """Returns a member of the consumer group `name`. The member joins when you call its `run`.
@@ -359,13 +384,14 @@ class AsyncKeyspace:
 
         A member whose handler takes more than `event_timeout` seconds gives up its partitions, and joins again when the
         handler returns. Without `auto_commit`, only `commit` commits. With `once`, each write comes as exactly one
-        event, even if it arrived after a newer write of its key.
+        event, even if it arrived after a newer write of its key. With `previous`, each event has the value that its key
+        had before.
         """
         times = {"session_ms": milliseconds(session), "rebalance_ms": milliseconds(rebalance)}
         if event_timeout is not None and event_timeout <= 0:
             raise ValueError("event_timeout must be positive")
         settings = {"keyspace": self.name, "from": start, "instance": instance, **times}
-        return AsyncMember(self._cluster, name, settings, Consuming(event_timeout, auto_commit, once, on_gap))
+        return AsyncMember(self._cluster, name, settings, Consuming(event_timeout, auto_commit, once, previous, on_gap))
 
     async def wait_for_group(self, name: str, *, until: Appended | None = None, timeout: float | None = None) -> None:
         """Waits until a group has committed the append `until`, or by default everything written so far.
@@ -386,14 +412,18 @@ class AsyncKeyspace:
                 raise Unavailable(f"the group {name!r} is behind: wait longer, or check its members", "GroupBehind")
             goal = {"cursor": answer["cursor"]}
 
-    def queue(self, name: str, *, job_timeout: float = 600) -> AsyncQueue:
+    def queue(self, name: str, *, job_timeout: float = 600, previous: bool = False, **selected: Unpack[Filter]) -> AsyncQueue:
         """Returns a handle to a work queue. This sends no request: the first request for jobs creates the queue.
 
-        A job that has no verdict `job_timeout` seconds after it was received has failed, and is retried.
+        A job that has no verdict `job_timeout` seconds after it was received has failed, and is retried. With
+        `previous`, each job has the value that its key had before.
+
+        The other arguments are a `Filter`, with which the queue is created. A filter never changes: if the queue exists
+        with another one, requests for jobs raise `Refused`.
         """
         if not job_timeout > 0:
             raise ValueError("job_timeout must be positive")
-        return AsyncQueue(self._cluster, self._path, name, job_timeout)
+        return AsyncQueue(self._cluster, self._path, name, job_timeout, filter_json(selected), previous)
 
     async def queues(self) -> list[str]:
         """Returns the names of the keyspace's queues."""

@@ -4,13 +4,14 @@ from collections.abc import AsyncGenerator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from decimal import Decimal
-from typing import TypedDict
+from typing import TypedDict, Unpack
 
 from ._call import Call
 from ._cluster import Cluster, log
 from ._encoding import Json, Key, Level, When, dumps, key_bytes, segment, to_json
 from ._errors import Error, Unavailable
 from ._records import Page, Record
+from ._selection import Conditions, where
 
 Scalar = str | float | Decimal
 
@@ -33,19 +34,27 @@ class HistoryOptions(PageOptions, total=False):
     level: Level | None
 
 
-class ScanOptions(PageOptions, total=False):
+class KeyBounds(Conditions, total=False):
     gte: Key | None
     lt: Key | None
     level: Level | None
     at: When | None
 
 
-class QueryOptions(PageOptions, total=False):
+class ScanOptions(PageOptions, KeyBounds, total=False):
+    pass
+
+
+class FieldBounds(Conditions, total=False):
     gte: Scalar | None
     gt: Scalar | None
     lte: Scalar | None
     lt: Scalar | None
     wait: bool
+
+
+class QueryOptions(PageOptions, FieldBounds, total=False):
+    pass
 
 
 @dataclass
@@ -68,17 +77,30 @@ class Listing:
     async def page(self, cluster: Cluster, keyspace: str) -> Page:
         """Reads the next page that has records, or else the last one."""
         while True:
-            call = Call("GET", f"{keyspace}/{self.path}", self.query, timeout=self.timeout, answer="slow")
-            try:
-                page = (await cluster.request(call)).json()
-            except Unavailable as error:
-                raise await self.explain(cluster, keyspace, error) from None
-            self.query["cursor"] = page["cursor"]
+            page = await self.next_answer(cluster, keyspace)
             if "note" in page:
                 log.warning("index %r: %s", self.index, page["note"])
             rows = page["keys" if "keys" in page else "versions"]
             if rows or page["cursor"] is None:
                 return Page([Record(row | self.shared) for row in rows], page["cursor"])
+
+    async def count(self, cluster: Cluster, keyspace: str) -> int:
+        self.query["count"] = True
+        total = 0
+        while True:
+            page = await self.next_answer(cluster, keyspace)
+            total += page["count"]
+            if page["cursor"] is None:
+                return total
+
+    async def next_answer(self, cluster: Cluster, keyspace: str) -> Json:
+        call = Call("GET", f"{keyspace}/{self.path}", self.query, timeout=self.timeout, answer="slow")
+        try:
+            page: Json = (await cluster.request(call)).json()
+        except Unavailable as error:
+            raise await self.explain(cluster, keyspace, error) from None
+        self.query["cursor"] = page["cursor"]
+        return page
 
     async def explain(self, cluster: Cluster, keyspace: str, error: Unavailable) -> Unavailable:
         """A node says nothing while a query waits for its index, so this asks whether the index was the cause."""
@@ -120,9 +142,11 @@ def scan(
     cursor: str | None = None,
     timeout: float | None = None,
     at: When | None = None,
+    **conditions: Unpack[Conditions],
 ) -> Listing:
     bounds = {"prefix": key_bytes(prefix), "from": gte, "before": lt, "at": at, "descending": descending}
-    return Listing("keys", {**bounds, "level": level, "limit": page_size, "cursor": cursor}, timeout)
+    wanted = {**bounds, "where": where(conditions), "level": level, "limit": page_size, "cursor": cursor}
+    return Listing("keys", wanted, timeout)
 
 
 def query(
@@ -137,6 +161,7 @@ def query(
     page_size: int | None = None,
     cursor: str | None = None,
     timeout: float | None = None,
+    **conditions: Unpack[Conditions],
 ) -> Listing:
     # A value that is None by mistake must not select everything, and a node would take an object for its JSON text.
     if None in equal_to or any(isinstance(value, dict | list) for value in (*equal_to, gte, gt, lte, lt)):
@@ -145,4 +170,5 @@ def query(
     wanted: Json = {name: dumps(it) for name, it in bounds.items() if it is not None}
     wanted["value"] = [dumps(value) for value in equal_to] or None
     wanted |= {"descending": descending, "wait": wait, "limit": page_size, "cursor": cursor}
+    wanted["where"] = where(conditions)
     return Listing(f"indexes/{segment(index)}/keys", wanted, timeout, index=index)

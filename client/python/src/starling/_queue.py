@@ -3,19 +3,26 @@
 from collections.abc import AsyncGenerator, Callable, Iterable
 from datetime import datetime
 from time import monotonic
-from typing import Any, Unpack, cast
+from typing import Any, Literal, Unpack, cast
 
 from ._call import Call
 from ._claims import Verdicts, batches
 from ._cluster import Cluster
-from ._encoding import Json, When, dumps, segment, time_text
+from ._encoding import Json, When, dumps, present, segment, time_text, to_json
 from ._errors import OutcomeUnknown
 from ._gate import Gate
 from ._job import AsyncJob, BaseJob
-from ._records import DeadLetter, QueueInfo, QueueSettings
+from ._records import DeadLetter, OpenJob, QueueInfo, QueueSettings
 from ._runner import Runner
 from ._serving import Worker
 from ._worker import Intake, Source
+
+
+def name_of(job: DeadLetter | OpenJob) -> Json:
+    """How a request names a job. One that is due later has only its key."""
+    if job.offset is None and job.key is not None:
+        return {"key": to_json(job.key)}
+    return {"partition": job.partition, "offset": job.offset}
 
 
 class AsyncQueue:
@@ -25,11 +32,11 @@ class AsyncQueue:
     called, also through outages. Leaving the loop releases a job that was neither entered nor read.
     """
 
-    def __init__(self, cluster: Cluster, keyspace: str, name: str, job_timeout: float) -> None:
+    def __init__(self, cluster: Cluster, keyspace: str, name: str, job_timeout: float, job_filter: Json | None = None, previous: bool = False) -> None:
         self.name = name
         self._cluster = cluster
         self._path = f"{keyspace}/queues/{segment(name)}"
-        self._source = Source(Verdicts(cluster, self._path), job_timeout)
+        self._source = Source(Verdicts(cluster, self._path), job_timeout, job_filter, previous)
 
     async def __aiter__(self) -> AsyncGenerator[AsyncJob]:
         async with Intake(self._source) as intake:
@@ -85,7 +92,7 @@ class AsyncQueue:
 
     async def create(self, **settings: Unpack[QueueSettings]) -> QueueSettings:
         """Creates the queue, and returns all its settings. If it already exists, these settings are applied to it."""
-        return cast(QueueSettings, await self._change("PUT", "", settings))
+        return cast(QueueSettings, await self._change("PUT", "", {**settings, **present(filter=self._source.filter)}))
 
     async def alter(self, **settings: Unpack[QueueSettings]) -> QueueSettings:
         """Changes settings, and returns all of them. Raises `Refused` if the queue does not exist."""
@@ -122,27 +129,46 @@ class AsyncQueue:
 
     async def dead_letters(self) -> AsyncGenerator[DeadLetter]:
         """Yields the jobs that have failed for good, by partition and offset."""
-        cursor = None
-        while True:
-            page = await self._json(Call("GET", f"{self._path}/dead", {"cursor": cursor}, answer="slow"))
-            for letter in page["letters"]:
-                yield DeadLetter.of(letter)
-            if (cursor := page["cursor"]) is None:
-                return
+        async for letter in self._listed("/dead", "letters", {}):
+            yield DeadLetter.of(letter)
+
+    async def jobs(self, stage: Literal["running", "waiting", "due"]) -> AsyncGenerator[OpenJob]:
+        """Yields the jobs that workers have, that wait after a failure or a postponement, or that are due later."""
+        async for job in self._listed("/jobs", "jobs", {"stage": stage}):
+            yield OpenJob.of(job)
+
+    async def run_now(self, jobs: Iterable[OpenJob]) -> int:
+        """Ends the waits of jobs that are waiting or due later, and returns how many."""
+        return await self._change_each("/jobs/run", "jobs", list(map(name_of, jobs)))
+
+    async def give_up(self, jobs: Iterable[OpenJob]) -> int:
+        """Makes dead letters of running and waiting jobs, and deletes the keys of those that are due later.
+
+        Returns how many jobs it has found.
+        """
+        return await self._change_each("/jobs/give-up", "jobs", list(map(name_of, jobs)))
 
     async def retry_dead(self, letters: Iterable[DeadLetter]) -> int:
         """Makes jobs of dead letters again, and returns how many. Letters without an `event` stay."""
-        return await self._change_letters("retry", letters)
+        return await self._change_each("/dead/retry", "letters", list(map(name_of, letters)))
 
     async def drop_dead(self, letters: Iterable[DeadLetter]) -> int:
         """Forgets dead letters, and returns how many."""
-        return await self._change_letters("drop", letters)
+        return await self._change_each("/dead/drop", "letters", list(map(name_of, letters)))
 
-    async def _change_letters(self, action: str, letters: Iterable[DeadLetter]) -> int:
-        places = [{"partition": it.partition, "offset": it.offset} for it in letters]
+    async def _listed(self, path: str, field: str, query: Json) -> AsyncGenerator[Json]:
+        cursor = None
+        while True:
+            page = await self._json(Call("GET", self._path + path, query | {"cursor": cursor}, answer="slow"))
+            for item in page[field]:
+                yield item
+            if (cursor := page["cursor"]) is None:
+                return
+
+    async def _change_each(self, path: str, field: str, names: list[Json]) -> int:
         changed = 0
-        for batch in batches(places):
-            changed += (await self._change("POST", f"/dead/{action}", {"letters": batch}))["changed"]
+        for batch in batches(names):
+            changed += (await self._change("POST", path, {field: batch}))["changed"]
         return changed
 
     async def _is_empty(self) -> bool:

@@ -56,6 +56,16 @@ class Record:
         return datetime.fromisoformat(self._fields["expires"]) if "expires" in self._fields else None
 
     @property
+    def due(self) -> datetime | None:
+        """When the value is due, if that is still ahead."""
+        return datetime.fromisoformat(self._fields["due"]) if "due" in self._fields else None
+
+    @property
+    def was_due(self) -> datetime | None:
+        """When the value was due, if the cluster has written this event because that time had come."""
+        return datetime.fromisoformat(self._fields["was_due"]) if "was_due" in self._fields else None
+
+    @property
     def expired(self) -> bool:
         """Whether this is the delete of a value that expired."""
         return "expired" in self._fields
@@ -117,6 +127,24 @@ class Change(Record):
         Jobs and streams with `once` or `hidden` can have such events. A program that copies values skips them.
         """
         return bool(self._fields.get("hidden"))
+
+    @property
+    def previous(self) -> Record | None:
+        """The value that the key had before this event, or None if it had none. Ask for it with `previous=True`.
+
+        Raises `LookupError` unless `previous_kept`.
+        """
+        if not self.previous_kept:
+            raise LookupError(f"the history of {self.key!r} no longer has the previous value: check previous_kept")
+        found = self._fields.get("previous")
+        return Record(found | {"key": self._fields["key"]}) if found else None
+
+    @property
+    def previous_kept(self) -> bool:
+        """Whether the key's history still tells what the key had before, despite retention and erasures."""
+        if "previous" not in self._fields and "snapshot" not in self._fields:
+            raise RuntimeError("pass previous=True to queue(), group() or changes() to get previous values")
+        return "not_kept" not in (self._fields.get("previous") or {})
 
 
 @dataclass(frozen=True, slots=True)
@@ -243,6 +271,28 @@ class DeadLetter:
         return cls(**plain, key=key_text(fields["key"]), died=datetime.fromisoformat(fields["died"]), event=event)
 
 
+@dataclass(frozen=True, slots=True)
+class OpenJob:
+    """A job that is running, waiting, or due later. Its lease or its wait lasts `until` then.
+
+    `attempt` is the one that runs or comes next, and `error` is that of the last one, if the node still knows it. A job
+    that is due later has no `partition` and `offset` yet. `key` is None if the log no longer has the job's event.
+    """
+
+    partition: int | None
+    offset: int | None
+    key: str | None
+    attempt: int
+    until: datetime
+    error: str
+
+    @classmethod
+    def of(cls, fields: Json) -> OpenJob:
+        key = None if fields["key"] is None else key_text(fields["key"])
+        until = datetime.fromisoformat(fields["until"])
+        return cls(fields.get("partition"), fields.get("offset"), key, fields["attempt"], until, fields["error"])
+
+
 class QueueSettings(TypedDict, total=False):
     """The settings of a queue, as /v1/openapi.json describes them."""
 
@@ -292,6 +342,8 @@ class QueueInfo(QueueCounts):
     keyspace: str
     queue: str
     settings: QueueSettings
+    # Missing if every event is a job.
+    filter: NotRequired[dict[str, Any]]
     partitions: list[QueuePartition]
 
 

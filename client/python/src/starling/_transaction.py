@@ -5,7 +5,7 @@ from typing import Any, Protocol, Self, Unpack
 
 from ._call import Call
 from ._cluster import Cluster
-from ._encoding import Headers, Json, Key, Ttl, Value, dumps, from_json, ttl_text
+from ._encoding import Due, Headers, Json, Key, Ttl, Value, due_text, dumps, from_json, present, ttl_text
 from ._errors import Refused
 from ._records import Committed, Record, Updated
 from ._updates import Amounts, FieldOptions, changes_of
@@ -50,7 +50,10 @@ def updated(answer: Json) -> Updated:
 
 
 class BaseTransaction:
-    """Collects the steps. Each takes a keyspace or its name, and then what the keyspace's method takes."""
+    """Collects the steps. Each takes a keyspace or its name, and then what the keyspace's method takes.
+
+    If a step with a `name` refuses the transaction, the error has that name as `step_name`.
+    """
 
     def __init__(self, cluster: Cluster, request_id: str | None, timeout: float | None) -> None:
         # The `transaction` of the events that were written. None until the transaction has happened.
@@ -71,13 +74,16 @@ class BaseTransaction:
         *,
         headers: Headers = (),
         ttl: Ttl | None = None,
+        due: Due | None = None,
         if_absent: bool = False,
         if_version: str | None = None,
         if_revision: int | None = None,
+        name: str | None = None,
     ) -> Step[Committed]:
         """Sets the value of a key."""
-        events = [Event(value, headers=headers, ttl=ttl)]
-        return self.append(keyspace, key, events, if_absent=if_absent, if_version=if_version, if_revision=if_revision)
+        events = [Event(value, headers=headers, ttl=ttl, due=due)]
+        part = Part(key, events, if_absent=if_absent, if_version=if_version, if_revision=if_revision)
+        return self._add("append", keyspace, part, committed, name)
 
     def delete(
         self,
@@ -87,10 +93,11 @@ class BaseTransaction:
         if_exists: bool = False,
         if_version: str | None = None,
         if_revision: int | None = None,
+        name: str | None = None,
     ) -> Step[Committed]:
         """Deletes a key, and keeps its history."""
         part = Part(key, [Tombstone()], if_version=if_version, if_revision=if_revision)
-        return self._add("append", keyspace, part, committed, if_exists=if_exists)
+        return self._add("append", keyspace, part, committed, name, if_exists=if_exists)
 
     def append(
         self,
@@ -101,10 +108,11 @@ class BaseTransaction:
         if_absent: bool = False,
         if_version: str | None = None,
         if_revision: int | None = None,
+        name: str | None = None,
     ) -> Step[Committed]:
         """Writes several events of a key. Each is a value, an `Event` or a `Tombstone`."""
         part = Part(key, events, if_absent=if_absent, if_version=if_version, if_revision=if_revision)
-        return self._add("append", keyspace, part, committed)
+        return self._add("append", keyspace, part, committed, name)
 
     def update(
         self,
@@ -116,15 +124,17 @@ class BaseTransaction:
         min: Amounts | None = None,
         max: Amounts | None = None,
         ttl: Ttl | None = None,
+        due: Due | None = None,
         if_exists: bool = False,
         if_version: str | None = None,
         if_revision: int | None = None,
+        name: str | None = None,
         **options: Unpack[FieldOptions],
     ) -> Step[Updated]:
         """Changes fields of a JSON value. A bound or `if_equal` refuses the whole transaction with `Rejected`."""
-        given = changes_of(options, merge=merge, add=add, min=min, max=max)
+        given = changes_of(options, merge=merge, add=add, min=min, max=max) | present(due=due_text(due))
         part = Part(key, if_version=if_version, if_revision=if_revision)
-        return self._add("update", keyspace, part, updated, ttl=ttl_text(ttl), if_exists=if_exists, **given)
+        return self._add("update", keyspace, part, updated, name, ttl=ttl_text(ttl), if_exists=if_exists, **given)
 
     def check(
         self,
@@ -135,22 +145,23 @@ class BaseTransaction:
         if_exists: bool = False,
         if_version: str | None = None,
         if_revision: int | None = None,
+        name: str | None = None,
     ) -> Step[None]:
         """Refuses the transaction with `Conflict` unless a condition holds, and writes nothing."""
         part = Part(key, if_absent=if_absent, if_version=if_version, if_revision=if_revision)
-        return self._add("check", keyspace, part, lambda _: None, if_exists=if_exists)
+        return self._add("check", keyspace, part, lambda _: None, name, if_exists=if_exists)
 
     def read(self, keyspace: Named | str, key: Key) -> Step[Record | None]:
         """Reads the value of a key. The result is None if the key has no value."""
-        return self._add("read", keyspace, Part(key), lambda answer: Record(answer) if answer else None)
+        return self._add("read", keyspace, Part(key), lambda answer: Record(answer) if answer else None, None)
 
     def _add[T](
-        self, action: str, keyspace: Named | str, part: Part, decode: Callable[[Any], T], **more: Any
+        self, action: str, keyspace: Named | str, part: Part, decode: Callable[[Any], T], name: str | None, **more: Any
     ) -> Step[T]:
         if not self._is_open:
             raise RuntimeError("add the steps of a transaction inside its `with` block")
-        name = keyspace if isinstance(keyspace, str) else keyspace.name
-        self._steps.append({"action": action, "keyspace": name, **part.encode(), **more})
+        keyspace_name = keyspace if isinstance(keyspace, str) else keyspace.name
+        self._steps.append({"action": action, "keyspace": keyspace_name, **part.encode(), **more, **present(name=name)})
         return Step(self._answers, len(self._steps) - 1, decode)
 
     def _begin(self) -> Self:

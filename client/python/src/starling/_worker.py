@@ -8,7 +8,7 @@ from typing import Self
 from ._call import Call
 from ._claims import RELEASE, Claim, Keeper, Verdicts, failure
 from ._cluster import log
-from ._encoding import milliseconds
+from ._encoding import Json, dumps, milliseconds
 from ._errors import Error, Unavailable, Unreachable
 from ._job import AsyncJob
 
@@ -24,12 +24,25 @@ EMPTY_POLL = 0.25
 class Source:
     """What all loops and runners of one handle share."""
 
-    def __init__(self, verdicts: Verdicts, job_timeout: float) -> None:
+    def __init__(self, verdicts: Verdicts, job_timeout: float, job_filter: Json | None, previous: bool) -> None:
         self.verdicts = verdicts
         self.job_timeout = job_timeout
+        self.filter = job_filter
+        self.is_filter_checked = job_filter is None
+        self.with_previous = previous
         # Once the queue was seen, a request for jobs no longer creates it. So a dropped queue stays dropped.
         self.is_seen = False
         self.is_stopping = False
+
+    async def check_filter(self) -> None:
+        """Creates the queue with the handle's filter, or raises `Refused` if it exists with another one."""
+        cluster, path = self.verdicts.cluster, self.verdicts.path
+        if self.is_seen:
+            # This raises if the queue was dropped since.
+            await cluster.request_now(Call("GET", path, answer="slow"))
+        # Without an id, a failure is an outage like any other, and the worker tries again.
+        await cluster.request_now(Call("PUT", path, {"mode": "create"}, dumps({"filter": self.filter}), answer="slow"))
+        self.is_seen = self.is_filter_checked = True
 
 
 class Intake:
@@ -81,9 +94,13 @@ class Intake:
     async def poll(self, size: int, wait: float, is_unwanted: Callable[[], bool]) -> list[AsyncJob]:
         """Sends one request, and releases its jobs if they are unwanted by then."""
         source = self.source
+        if not source.is_filter_checked:
+            await source.check_filter()
         # A request that may create the queue does not wait, because the queue could be dropped meanwhile.
         wait = min(wait, POLL) if source.is_seen else 0
         query = {"max": size, "wait_ms": milliseconds(wait), "create": not source.is_seen}
+        if source.with_previous:
+            query["previous"] = True
         timeout = self.cluster.timeout + wait
         call = Call("POST", f"{self.verdicts.path}/receive", query, timeout=timeout, extra=wait + POLL_MARGIN)
         with self.busy():

@@ -3,21 +3,23 @@
 from collections.abc import Iterable, Mapping
 from dataclasses import KW_ONLY, dataclass
 
-from ._encoding import Headers, Json, Key, Ttl, Value, headers_json, to_json, ttl_text, value_bytes
+from ._encoding import Due, Headers, Json, Key, Ttl, Value, due_text, headers_json, present, to_json, ttl_text, value_bytes
 
 
 @dataclass(frozen=True)
 class Event:
-    """An event of an append, for a value that needs headers or a time to live."""
+    """An event of an append, for a value that needs headers, a time to live or a due time."""
 
     value: Value
     _: KW_ONLY
     headers: Headers = ()
     ttl: Ttl | None = None
+    due: Due | None = None
 
     def encode(self) -> Json:
         payload = to_json(value_bytes(self.value))
-        return {"action": "put", "payload": payload, "headers": headers_json(self.headers), "ttl": ttl_text(self.ttl)}
+        times = {"ttl": ttl_text(self.ttl), **present(due=due_text(self.due))}
+        return {"action": "put", "payload": payload, "headers": headers_json(self.headers), **times}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -71,11 +73,12 @@ class Put:
     _: KW_ONLY
     headers: Headers = ()
     ttl: Ttl | None = None
+    due: Due | None = None
     if_absent: bool = False
     if_version: str | None = None
 
     def encode(self) -> Json:
-        event = Event(self.value, headers=self.headers, ttl=self.ttl).encode()
+        event = Event(self.value, headers=self.headers, ttl=self.ttl, due=self.due).encode()
         return {"key": to_json(self.key), **event, "if_absent": self.if_absent, "if_version": self.if_version}
 
 

@@ -5,6 +5,8 @@
 //! time. It reports the result in a *verdict*. A job that fails permanently is recorded as a *dead
 //! letter*. Every node accepts every request.
 
+mod filter;
+mod listing;
 mod receipt;
 mod settings;
 
@@ -12,6 +14,8 @@ use bincode::{BorrowDecode, Encode};
 
 use crate::LogEvent;
 use crate::codec::{Blob, List, Text, WireStamp};
+pub use filter::{EventKind, JobFilter};
+pub use listing::{DueValue, JobStage, ListedJob, SchedulePlace};
 pub use receipt::{JobReceipt, ParseReceiptError};
 pub use settings::{QueueSetting, QueueSettings};
 
@@ -78,6 +82,29 @@ pub enum QueueRequest {
     /// Count the queues of the keyspace, including those that the user may not see. The name of the
     /// queue is ignored. Answer: `Changed`, with their number.
     Count,
+    /// Like `Create`, for a queue with this filter. A queue that exists must have the same one.
+    CreateFiltered(List<QueueSetting>, Box<JobFilter>),
+    /// List the jobs in a stage, ordered by partition and offset. Answer: `ListedJobs`.
+    ListJobs {
+        /// The stage.
+        stage: JobStage,
+        /// The partition and the offset of the last job of the previous page.
+        after: Option<(u32, u64)>,
+        /// The maximum number of jobs: 1 to [`QUEUE_BATCH_MAX`].
+        limit: u32,
+    },
+    /// List the values that will be jobs when they fall due, the earliest first. Answer: `DueValues`.
+    ListDue {
+        /// The `next` of the previous page.
+        after: Option<SchedulePlace>,
+        /// The maximum number of values: 1 to [`QUEUE_BATCH_MAX`].
+        limit: u32,
+    },
+    /// End the waits of the jobs at these partitions and offsets. Answer: `Changed`.
+    RunNow(List<(u32, u64)>),
+    /// Make dead letters of the running or waiting jobs at these partitions and offsets. Answer:
+    /// `Changed`.
+    GiveUp(List<(u32, u64)>),
 }
 
 /// A worker's report on a job.
@@ -104,6 +131,11 @@ pub enum Verdict {
     },
     /// The worker gives the job back without having started it, so the attempt does not count.
     Release,
+    /// The job comes again after a delay, and the attempt does not count.
+    Postpone {
+        /// The delay.
+        delay_ms: u64,
+    },
 }
 
 /// An event that is leased to a worker.
@@ -220,14 +252,31 @@ pub enum QueueResponse {
         /// How long its lease lasts, in milliseconds.
         lease_ms: u64,
     },
-    /// Sent instead of `Described` if any partition has a nonzero count in its `QueueGaps`.
-    DescribedWithGaps {
+    /// Sent instead of `Described` if the queue has a filter, or a partition has a nonzero count in
+    /// its `QueueGaps`.
+    DescribedInFull {
         /// All settings of the queue.
         settings: List<QueueSetting>,
         /// The progress of each partition, in order.
         partitions: List<QueueProgress>,
         /// The gaps of each partition, in the same order.
         gaps: List<QueueGaps>,
+        /// The filter of the queue.
+        filter: Box<JobFilter>,
+    },
+    /// A page of jobs.
+    ListedJobs {
+        /// The jobs.
+        jobs: List<ListedJob>,
+        /// The `after` of the next page; `None` after the last page.
+        next: Option<(u32, u64)>,
+    },
+    /// A page of values that are due later.
+    DueValues {
+        /// The values. A page may be short or empty although more follow.
+        values: List<DueValue>,
+        /// The `after` of the next page; `None` after the last page.
+        next: Option<SchedulePlace>,
     },
 }
 
@@ -237,13 +286,39 @@ impl QueueRequest {
         matches!(self, Self::List | Self::Count)
     }
 
+    /// Whether the request only reads, so that a failure means that nothing has happened.
+    pub fn is_read(&self) -> bool {
+        self.is_about_all()
+            || matches!(
+                self,
+                Self::Describe
+                    | Self::DeadLetters { .. }
+                    | Self::ListJobs { .. }
+                    | Self::ListDue { .. }
+            )
+    }
+
     /// The oldest protocol version that supports this request.
     pub fn protocol(&self) -> u16 {
         match self {
             Self::Create(settings) | Self::Alter(settings) => {
                 settings.iter().map(|setting| setting.protocol()).max().unwrap_or(4)
             }
-            Self::ReviveDead(_) | Self::Rewind { .. } | Self::Count => 5,
+            Self::Settle(verdicts)
+                if verdicts
+                    .iter()
+                    .any(|(_, verdict)| matches!(verdict, Verdict::Postpone { .. })) =>
+            {
+                5
+            }
+            Self::ReviveDead(_)
+            | Self::Rewind { .. }
+            | Self::Count
+            | Self::CreateFiltered(..)
+            | Self::ListJobs { .. }
+            | Self::ListDue { .. }
+            | Self::RunNow(_)
+            | Self::GiveUp(_) => 5,
             Self::Describe
             | Self::Drop
             | Self::List
@@ -266,7 +341,7 @@ impl QueueResponse {
         match self {
             Self::Settings(settings) => Self::Settings(known(settings)),
             Self::Described { settings, partitions }
-            | Self::DescribedWithGaps { settings, partitions, .. } => {
+            | Self::DescribedInFull { settings, partitions, .. } => {
                 Self::Described { settings: known(settings), partitions }
             }
             Self::LoneJob { job, lease_ms } => Self::Jobs { jobs: vec![job].into(), lease_ms },
@@ -284,6 +359,9 @@ impl Verdict {
         match *self {
             Self::Retry { delay_ms: Some(ms), .. } if QUEUE_DELAY_MS_MAX < ms => {
                 Err("the delay of a retry is at most 7 days")
+            }
+            Self::Postpone { delay_ms } if QUEUE_DELAY_MS_MAX < delay_ms => {
+                Err("a job is postponed by at most 7 days: write a value that is due later instead")
             }
             Self::Extend { lease_ms: Some(ms) } => QueueSetting::LeaseMs(ms).check(),
             _ => Ok(()),

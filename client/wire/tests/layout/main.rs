@@ -18,6 +18,7 @@ mod queues;
 mod retries;
 mod ring;
 mod samples;
+mod selections;
 mod transactions;
 
 use samples::Visitor;

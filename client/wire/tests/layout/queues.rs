@@ -78,10 +78,11 @@ pub(crate) fn responses() -> [Response; 10] {
         QueueResponse::DeadLetters { letters: vec![letter].into(), next: Some((3, 300)) },
         QueueResponse::Changed(300),
         QueueResponse::LoneJob { job: LeasedJob { receipt: receipt(), event }, lease_ms: 30_000 },
-        QueueResponse::DescribedWithGaps {
+        QueueResponse::DescribedInFull {
             settings: settings(),
             partitions: vec![progress].into(),
             gaps: vec![QueueGaps { missed: 300, log_losses: 1 }].into(),
+            filter: crate::selections::filter(),
         },
     ];
     responses.map(Response::Queue)

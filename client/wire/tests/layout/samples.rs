@@ -174,6 +174,7 @@ fn requests() -> Vec<Request> {
     requests.extend(crate::erasing::requests(self::version().stamp));
     requests.extend(crate::fields::requests(&self::version()));
     requests.extend([crate::retries::request(), crate::counts::request()]);
+    requests.extend(crate::selections::requests());
     requests
 }
 
@@ -424,6 +425,7 @@ fn responses() -> Vec<Response> {
     responses.extend(crate::erasing::responses(version().stamp));
     responses.extend(responses_of_protocol_4());
     responses.extend(crate::fields::responses(version()));
+    responses.extend(crate::selections::responses(version()));
     [responses, crate::retries::responses(version().stamp), crate::counts::responses()].concat()
 }
 

@@ -1,12 +1,9 @@
 //! `starling queue dead`: lists, retries and drops the jobs that have failed for good.
 
-use std::time::SystemTime;
-
 use clap::{Args, Subcommand};
 use serde_json::json;
 use starling_client::{Client, ClientError, DeadLetter, Queue};
-use starling_node::io::time::utc;
-use starling_node::json::milliseconds;
+use starling_node::json::time;
 use starling_node::queues::dead_letter_json;
 use starling_wire::QUEUE_BATCH_MAX;
 
@@ -96,7 +93,6 @@ async fn list(queue: &Queue, out: Out, mut left: u64) -> Result<(), Failure> {
 
 fn letter_text(letter: &DeadLetter) -> String {
     let DeadLetter { partition, offset, .. } = letter;
-    let died = letter.died.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let key = printable(&letter.key);
     let event = match &letter.version {
         Some(version) if version.is_erased() => format!("{key}  (erased)"),
@@ -105,7 +101,7 @@ fn letter_text(letter: &DeadLetter) -> String {
     };
     format!(
         "{partition}/{offset}  {}  {event}\n  after {}{}: {}\n",
-        utc(milliseconds(died)),
+        time(letter.died),
         count(letter.attempts.into(), "attempt"),
         if letter.is_in_log { "" } else { ", no longer in the log" },
         printable(letter.error.as_bytes())
@@ -158,7 +154,7 @@ async fn remove_all(queue: &Queue, fate: Fate) -> Result<(u64, u64), ClientError
     }
 }
 
-fn parse_place(text: &str) -> Result<Place, &'static str> {
+pub(super) fn parse_place(text: &str) -> Result<Place, &'static str> {
     let place = text.split_once('/').and_then(|(partition, offset)| {
         partition.parse::<u32>().ok().zip(offset.parse::<u64>().ok())
     });

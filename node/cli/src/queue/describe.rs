@@ -15,6 +15,11 @@ pub(super) async fn run(client: &Client, out: Out, queue: &QueueArg) -> Result<(
     let info = queue.of(client).describe().await?;
     out.value(&info_json(queue.keyspace.name(), &queue.name, &info), || {
         let mut text = settings_line(&queue.title(), &info.settings);
+        if !info.filter.is_empty() {
+            // Quotes and backslashes stay as the filter has them.
+            text +=
+                &format!("selects {}\n", info.filter.to_string().replace(char::is_control, " "));
+        }
         text += &progress_text(&info.partitions);
         text += &warnings(&info.partitions);
         text

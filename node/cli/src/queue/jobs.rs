@@ -6,13 +6,14 @@ use clap::Args;
 use serde_json::json;
 use starling_client::{Client, ClientError, ErrorCode, Job, JobReceipt, WireError};
 use starling_node::queues::job_json;
-use starling_node::units;
+use starling_node::{json, units};
 use starling_wire::Verdict;
 
 use super::QueueArg;
 use crate::Failure;
-use crate::data::action_name;
+use crate::data::{action_name, previous_line};
 use crate::output::{Out, count, printable};
+use crate::selection::FilterArgs;
 
 #[derive(Debug, Args)]
 pub(crate) struct ReceiveArgs {
@@ -24,6 +25,11 @@ pub(crate) struct ReceiveArgs {
     /// How long to wait if no job is ready. Nothing is printed if none comes.
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = units::duration)]
     wait: Duration,
+    /// Show with each job the value that its key had before.
+    #[arg(long)]
+    previous: bool,
+    #[command(flatten)]
+    filter: FilterArgs,
 }
 
 #[derive(Debug, Args)]
@@ -54,6 +60,15 @@ pub(crate) struct RetryArgs {
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct PostponeArgs {
+    #[command(flatten)]
+    jobs: Receipts,
+    /// The time until the job comes again, at most 7d.
+    #[arg(long, value_name = "TIME", value_parser = units::milliseconds)]
+    delay: u64,
+}
+
+#[derive(Debug, Args)]
 pub(crate) struct ExtendArgs {
     #[command(flatten)]
     jobs: Receipts,
@@ -63,8 +78,15 @@ pub(crate) struct ExtendArgs {
 }
 
 pub(super) async fn receive(client: &Client, out: Out, args: &ReceiveArgs) -> Result<(), Failure> {
-    for job in args.queue.of(client).receive().max(args.max).wait(args.wait).await? {
-        out.value(&job_json(&job), || job_line(&job))?;
+    let queue = args.queue.with_filter(client, &args.filter);
+    for job in queue.receive().max(args.max).wait(args.wait).await? {
+        let (mut shown, mut text) = (job_json(&job), job_line(&job));
+        if args.previous {
+            let previous = job.previous_value().await?;
+            shown["previous"] = json::previous(&previous);
+            text += &previous_line(&previous);
+        }
+        out.value(&shown, || text)?;
     }
     Ok(())
 }
@@ -89,6 +111,14 @@ pub(super) async fn retry(client: &Client, out: Out, args: &RetryArgs) -> Result
     let error = args.failed.error.clone().unwrap_or_default().into();
     let verdict = Verdict::Retry { delay_ms: args.delay, error };
     settle(client, out, &args.failed.jobs, &verdict, "marked as failed").await
+}
+
+pub(super) async fn postpone(
+    client: &Client,
+    out: Out,
+    args: &PostponeArgs,
+) -> Result<(), Failure> {
+    settle(client, out, &args.jobs, &Verdict::Postpone { delay_ms: args.delay }, "postponed").await
 }
 
 pub(super) async fn give_up(client: &Client, out: Out, args: &FailedArgs) -> Result<(), Failure> {

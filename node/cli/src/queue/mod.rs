@@ -3,6 +3,7 @@
 mod dead;
 mod describe;
 mod jobs;
+mod open;
 mod program;
 mod watchdog;
 mod work;
@@ -17,6 +18,7 @@ use starling_node::when::When;
 use crate::Failure;
 use crate::client::KeyspaceArg;
 use crate::output::{Out, printable};
+use crate::selection::FilterArgs;
 
 /// `starling queue`.
 #[derive(Debug, Subcommand)]
@@ -80,10 +82,15 @@ pub(crate) enum Command {
     Ack(jobs::Receipts),
     /// Fail the attempts at jobs, so that they come again later.
     Retry(jobs::RetryArgs),
+    /// Let jobs come again after a delay, without using up an attempt.
+    Postpone(jobs::PostponeArgs),
     /// Make jobs dead letters now.
     GiveUp(jobs::FailedArgs),
     /// Renew the leases of jobs. The exit code is 13 if a lease is lost.
     Extend(jobs::ExtendArgs),
+    /// List the jobs that are running, waiting or due later, run them now, or give them up.
+    #[command(subcommand)]
+    Jobs(open::Command),
     /// List, retry and drop dead letters: the jobs that have failed for good.
     #[command(subcommand)]
     Dead(dead::Command),
@@ -104,6 +111,11 @@ impl QueueArg {
         self.keyspace.of(client).queue(self.name.as_str())
     }
 
+    fn with_filter(&self, client: &Client, filter: &FilterArgs) -> Queue {
+        let queue = self.of(client);
+        filter.filter().map_or_else(|| queue.clone(), |filter| queue.filtered(filter))
+    }
+
     /// `queue NAME of KEYSPACE`, safe on a terminal.
     fn title(&self) -> String {
         printable(format!("queue {} of {}", self.name, self.keyspace.name()).as_bytes())
@@ -122,6 +134,8 @@ pub(crate) struct CreateArgs {
     unordered: bool,
     #[command(flatten)]
     settings: SettingArgs,
+    #[command(flatten)]
+    filter: FilterArgs,
 }
 
 #[derive(Debug, Args)]
@@ -142,8 +156,8 @@ pub(crate) struct SettingArgs {
     /// as 1d [default: 0s].
     #[arg(long, value_name = "TIME", value_parser = units::milliseconds)]
     retry_for: Option<u64>,
-    /// The most jobs of a partition that are leased, wait for a retry, or wait for an earlier job of
-    /// their key: 1 to 10000 [default: 2000].
+    /// The most jobs of a partition that are leased, wait less than a minute for a retry, or wait for
+    /// an earlier job of their key: 1 to 10000 [default: 2000].
     #[arg(long, value_name = "NUMBER")]
     unfinished_max: Option<u32>,
 }
@@ -181,8 +195,10 @@ pub(super) async fn run(client: &Client, out: Out, command: Command) -> Result<(
         Command::Receive(args) => jobs::receive(client, out, &args).await,
         Command::Ack(args) => jobs::acknowledge(client, out, &args).await,
         Command::Retry(args) => jobs::retry(client, out, &args).await,
+        Command::Postpone(args) => jobs::postpone(client, out, &args).await,
         Command::GiveUp(args) => jobs::give_up(client, out, &args).await,
         Command::Extend(args) => jobs::extend(client, out, &args).await,
+        Command::Jobs(command) => Box::pin(open::run(client, out, command)).await,
         Command::Dead(command) => dead::run(client, out, command).await,
     }
 }
@@ -191,7 +207,7 @@ async fn create(client: &Client, out: Out, args: &CreateArgs) -> Result<(), Fail
     let mut wanted = args.settings.list();
     wanted.extend(args.from_latest.then_some(QueueSetting::FromLatest(true)));
     wanted.extend(args.unordered.then_some(QueueSetting::Unordered(true)));
-    let settings = args.queue.of(client).create(&wanted).await?;
+    let settings = args.queue.with_filter(client, &args.filter).create(&wanted).await?;
     print_settings(out, &args.queue, &settings)
 }
 

@@ -16,6 +16,7 @@ use super::program::{Failed, Program};
 use crate::Failure;
 use crate::client::interrupt;
 use crate::output::{Out, count, printable};
+use crate::selection::FilterArgs;
 
 /// A signal that comes again within this time is the same interrupt. Programs such as `timeout` send
 /// it both to the process and to its group.
@@ -40,6 +41,8 @@ pub(crate) struct WorkArgs {
     /// The program and its arguments.
     #[arg(last = true, required = true, value_name = "PROGRAM")]
     program: Vec<OsString>,
+    #[command(flatten)]
+    filter: FilterArgs,
 }
 
 /// What the jobs of the worker share.
@@ -55,7 +58,8 @@ pub(super) async fn run(client: &Client, out: Out, args: WorkArgs) -> Result<(),
     if args.job_timeout.is_zero() {
         return Err(Failure::Usage("--job-timeout must be more than zero".to_owned()));
     }
-    let mut worker = args.queue.of(client).worker().concurrency(args.concurrency);
+    let mut worker =
+        args.queue.with_filter(client, &args.filter).worker().concurrency(args.concurrency);
     worker = worker.job_timeout(args.job_timeout).limit(args.limit.unwrap_or(u64::MAX));
     if args.until_empty {
         worker = worker.until_empty();

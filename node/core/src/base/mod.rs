@@ -9,6 +9,7 @@ pub(crate) mod fields;
 pub mod limits;
 pub(crate) mod pending;
 pub mod quorum;
+pub(crate) mod selector;
 pub(crate) mod small_map;
 pub mod types;
 pub(crate) mod whole;

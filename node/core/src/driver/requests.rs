@@ -70,9 +70,10 @@ impl Core {
                 let subsystems = (agreement, &self.comparisons);
                 self.backups.handle(kernel, subsystems, client, &header, request)
             }
-            Request::Group { .. } | Request::Queue { .. } | Request::CountEvents { .. } => {
-                self.route_to_consumers(client, header, request)
-            }
+            Request::Group { .. }
+            | Request::Queue { .. }
+            | Request::CountEvents { .. }
+            | Request::Previous { .. } => self.route_to_consumers(client, header, request),
             Request::Release => {
                 let release = status::release(kernel, &status.profile);
                 answer(kernel, client, Response::Release(release))
@@ -125,7 +126,11 @@ impl Core {
             }
             Request::CountEvents { keyspace, id, ranges } => {
                 let keyspace = keyspace_named(kernel, &keyspace, id)?;
-                self.counts.handle(kernel, client, &keyspace, &ranges)
+                self.inquiries.count(kernel, client, &keyspace, &ranges)
+            }
+            Request::Previous { keyspace, request } => {
+                let keyspace = keyspace_named(kernel, &keyspace, request.keyspace)?;
+                self.inquiries.find_previous(kernel, client, &keyspace, request)
             }
             _ => unreachable!("the caller has matched it"),
         }

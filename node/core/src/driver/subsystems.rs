@@ -17,7 +17,7 @@ use crate::base::error::StartError;
 use crate::clock::instant::{Instant, earlier};
 use crate::clock::stamps::Stamps;
 use crate::consumers::changes::Subscriptions;
-use crate::consumers::changes::counts::Counts;
+use crate::consumers::changes::inquiries::Inquiries;
 use crate::consumers::groups::Groups;
 use crate::consumers::queues::Queues;
 use crate::logs::backfill::Backfill;
@@ -189,9 +189,9 @@ subsystems! {
         turn: core.drive_subscriptions(),
         timer: core.subscriptions.poll_timeout(),
     }
-    counts: Counts = Counts::new(ids) => {
+    inquiries: Inquiries = Inquiries::new(ids) => {
         tables: [operations],
-        turn: core.counts.drive(&mut core.kernel),
+        turn: core.inquiries.drive(&mut core.kernel),
     }
     erasing: Erasing = Erasing::new(erasures, ids) => {
         tables: [requests, calls, spread.operations],

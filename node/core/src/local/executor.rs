@@ -14,6 +14,7 @@
 //! - Damage found by a request is in the engine's damage log before the request is answered.
 
 mod held;
+mod jobs;
 mod lookups;
 mod predecessors;
 mod range;
@@ -342,6 +343,9 @@ impl Writer {
             | StorageRequest::Scan { .. }
             | StorageRequest::Range(_) | StorageRequest::RangeAcross(_) | StorageRequest::GetAcross(..)
             | StorageRequest::Records { .. }
+            | StorageRequest::Jobs { .. }
+            | StorageRequest::Replaced(..)
+            | StorageRequest::DueValues { .. }
             | StorageRequest::Changes { .. }
             | StorageRequest::ChangesAt { .. }
             | StorageRequest::Hide(_)

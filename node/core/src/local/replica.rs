@@ -258,6 +258,9 @@ impl From<StorageAnswer> for ReplicaAnswer {
             | StorageAnswer::ChangesGap { .. }
             | StorageAnswer::Sequence(_)
             | StorageAnswer::Counts(_)
+            | StorageAnswer::Jobs { .. }
+            | StorageAnswer::Replaced(_)
+            | StorageAnswer::DueValues { .. }
             | StorageAnswer::Due(_)
             | StorageAnswer::Erasures(..)
             | StorageAnswer::Logs(_)

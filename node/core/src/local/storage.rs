@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
@@ -19,6 +20,7 @@ use starling_storage::{
     Provenance, RemovedTail, RequestId,
 };
 
+use crate::base::selector::Selector;
 use crate::keyspaces::Retentions;
 use crate::peer::{GetAcross, RangeAcross, RangeQuery};
 use crate::topology::format::Features;
@@ -40,6 +42,19 @@ pub struct Inherited {
     pub retention: HistoryRetention,
     /// The time that ages are measured by.
     pub age_ms: u64,
+}
+
+/// What it takes to tell what the events of a log have replaced.
+#[derive(Clone, Copy, Debug)]
+pub struct Lineage {
+    /// The log.
+    pub log: LogId,
+    /// When its keyspace was created.
+    pub created: Stamp,
+    /// Whether this disk may lack versions without knowing that retention has dropped them.
+    pub may_lack_versions: bool,
+    /// Whether the puts that were due later are passed over, as queues do.
+    pub for_jobs: bool,
 }
 
 /// One request to storage.
@@ -175,6 +190,28 @@ pub enum StorageRequest {
         log: LogId,
         /// The first offset.
         from: u64,
+    },
+    /// Read lane: as `Records`, and tells which of the events are no jobs. Answer: `Jobs`.
+    Jobs {
+        /// The log.
+        lineage: Lineage,
+        /// The first offset.
+        from: u64,
+        /// The filter of the queue.
+        selector: Arc<Selector>,
+    },
+    /// Read lane: what the events at these offsets have replaced. Answer: `Replaced`.
+    Replaced(Lineage, Vec<u64>),
+    /// Read lane: the values of a log that are due later, the earliest first. Answer: `DueValues`.
+    DueValues {
+        /// The log.
+        log: LogId,
+        /// Only those after this place.
+        after: starling_wire::SchedulePlace,
+        /// Most values.
+        limit: usize,
+        /// Only those that this filter may select.
+        selector: Arc<Selector>,
     },
     /// Read lane: the change log from a sequence on. Answer: `Changes` or `ChangesGap`.
     Changes {
@@ -368,6 +405,9 @@ impl StorageRequest {
             | Self::Range(_)
             | Self::RangeAcross(_)
             | Self::Records { .. }
+            | Self::Jobs { .. }
+            | Self::Replaced(..)
+            | Self::DueValues { .. }
             | Self::Changes { .. }
             | Self::ChangesAt { .. }
             | Self::Log { .. }
@@ -460,6 +500,22 @@ pub enum StorageAnswer {
     },
     /// To `Count`: one for each range.
     Counts(Vec<EventCount>),
+    /// To `Jobs`.
+    Jobs {
+        /// The events, as an answer of the kind `Log`.
+        page: Box<StorageAnswer>,
+        /// The offsets of the events that the queue passes over.
+        unselected: BTreeSet<u64>,
+    },
+    /// To `Replaced`: one for each of the first offsets. Empty if the log has not reached the first.
+    Replaced(Vec<starling_wire::Replaced>),
+    /// To `DueValues`.
+    DueValues {
+        /// The values.
+        values: Vec<starling_wire::DueValue>,
+        /// The place up to which the schedule was read; `None` if it was read to its end.
+        reached: Option<starling_wire::SchedulePlace>,
+    },
     /// To `ChangesAt` and `LogAt`.
     Sequence(u64),
     /// To `Hints`.

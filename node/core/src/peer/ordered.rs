@@ -30,6 +30,8 @@ pub enum OrderedKind {
     },
     /// From data format 5 on: a phase of a transaction.
     Transaction(WirePhase),
+    /// From data format 6 on: values that have fallen due.
+    DueValues,
 }
 
 impl OrderedKind {
@@ -37,6 +39,7 @@ impl OrderedKind {
         let checks = write.checks().iter().map(|(key, it)| (Blob(key.clone()), (*it).into()));
         match write {
             OrderedWrite::Update(..) => Some(Self::Update),
+            OrderedWrite::DueValues(..) => Some(Self::DueValues),
             OrderedWrite::Append(.., aliases) if !aliases.is_empty() => {
                 Some(Self::Aliased { checks: checks.collect(), aliases: aliases.clone().into() })
             }
@@ -47,7 +50,7 @@ impl OrderedKind {
 
     pub(super) fn size(&self) -> usize {
         match self {
-            Self::Update => 0,
+            Self::Update | Self::DueValues => 0,
             Self::Transaction(phase) => phase.size(),
             Self::Checked(checks) | Self::Aliased { checks, .. } => {
                 checks.iter().map(|(key, _)| key.len()).sum()
@@ -64,6 +67,7 @@ impl OrderedKind {
                 let is_valid = events.len() == 1 && expected[0] != Expected::Anything;
                 return is_valid.then(|| OrderedWrite::Update(events.remove(0), expected[0]));
             }
+            Self::DueValues => return Some(OrderedWrite::DueValues(events, expected)),
             Self::Transaction(_) => return None,
             Self::Checked(checks) => (checks, List::default()),
             Self::Aliased { checks, aliases } => (checks, aliases),
@@ -93,7 +97,7 @@ pub(crate) struct Envelope {
 /// Whether the write needs a newer message than `Judge`, which all releases know.
 pub(crate) fn needs_append(write: &OrderedWrite) -> bool {
     write.is_contiguous()
-        || matches!(write, OrderedWrite::Update(..))
+        || matches!(write, OrderedWrite::Update(..) | OrderedWrite::DueValues(..))
         || !matches!(write.parts(), (_, [Expected::Absent | Expected::Version(_)]))
 }
 
@@ -283,8 +287,9 @@ mod tests {
             ),
             (OrderedWrite::Update(put.clone(), Expected::Older), false),
             (OrderedWrite::Records(vec![put.clone()], vec![Expected::Older]), false),
-            (OrderedWrite::Records(vec![put; 2], vec![Expected::Anything; 2]), false),
+            (OrderedWrite::Records(vec![put.clone(); 2], vec![Expected::Anything; 2]), false),
             (OrderedWrite::Batches { events: vec![batch; 2], may_begin: true }, false),
+            (OrderedWrite::DueValues(vec![put], vec![version]), false),
             (OrderedWrite::Expiries(vec![expiry.clone()], vec![version]), true),
             (OrderedWrite::Expiries(vec![expiry; 2], vec![version; 2]), false),
         ] {

@@ -3,7 +3,10 @@
 
 use starling_wire::codec::bincode::{BorrowDecode, Encode};
 use starling_wire::codec::{Blob, List, Text, WireStamp};
-use starling_wire::{JobReceipt, LeasedJob, QueueGaps, QueueProgress, Verdict, WireError};
+use starling_wire::{
+    DueValue, JobReceipt, JobStage, LeasedJob, ListedJob, QueueGaps, QueueProgress, SchedulePlace,
+    Verdict, WireError,
+};
 
 /// Names a queue.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, BorrowDecode)]
@@ -69,6 +72,31 @@ pub enum ServerRequest {
         /// Tells a retry from another rewind.
         id: u64,
     },
+    /// From data format 6 on: list the jobs in a stage. Answer: `Listed`.
+    List {
+        /// The partition.
+        partition: u32,
+        /// The stage.
+        stage: JobStage,
+        /// The first offset.
+        from: u64,
+        /// Most jobs.
+        limit: u32,
+    },
+    /// From data format 6 on: list the values that are due later. Answer: `Due`.
+    ListDue {
+        /// The partition.
+        partition: u32,
+        /// Only those after this place.
+        after: SchedulePlace,
+        /// Most values.
+        limit: u32,
+    },
+    /// From data format 6 on: end the waits of the jobs at these offsets of a partition. Answer: `Settled`.
+    RunNow(u32, List<u64>),
+    /// From data format 6 on: make dead letters of the jobs at these offsets of a partition. Answer:
+    /// `Settled`.
+    GiveUp(u32, List<u64>),
 }
 
 /// Names an event in the history of its key.
@@ -117,6 +145,15 @@ pub enum QueueAnswer {
     },
     /// From data format 6 on, in place of `Progress`, if the partition has gaps.
     ProgressWithGaps(QueueProgress, QueueGaps),
+    /// The jobs, by offset.
+    Listed(List<ListedJob>),
+    /// Values that are due later.
+    Due {
+        /// The values, the earliest first.
+        values: List<DueValue>,
+        /// The place up to which the list is complete; `None` if it has all values.
+        reached: Option<SchedulePlace>,
+    },
 }
 
 impl ServerRequest {
@@ -129,7 +166,10 @@ impl ServerRequest {
     pub(super) fn size(&self) -> usize {
         let size = |(_, verdict): &(JobReceipt, Verdict)| match verdict {
             Verdict::Retry { error, .. } | Verdict::GiveUp { error } => ITEM_SIZE + error.len(),
-            Verdict::Done | Verdict::Extend { .. } | Verdict::Release => ITEM_SIZE,
+            Verdict::Done
+            | Verdict::Extend { .. }
+            | Verdict::Release
+            | Verdict::Postpone { .. } => ITEM_SIZE,
         };
         match self {
             Self::Settle(verdicts) => verdicts.iter().map(size).sum(),
@@ -138,7 +178,13 @@ impl ServerRequest {
             Self::Revive { letters, .. } => {
                 letters.iter().map(|(.., event)| ITEM_SIZE + event.key.len()).sum()
             }
-            Self::Cancel | Self::Describe(_) | Self::Reload | Self::Rewind { .. } => 0,
+            Self::RunNow(_, offsets) | Self::GiveUp(_, offsets) => 8 * offsets.len(),
+            Self::Cancel
+            | Self::Describe(_)
+            | Self::Reload
+            | Self::Rewind { .. }
+            | Self::List { .. }
+            | Self::ListDue { .. } => 0,
         }
     }
 }
@@ -155,8 +201,15 @@ impl QueueAnswer {
 
     /// Its approximate size, in bytes.
     pub(super) fn size(&self) -> usize {
-        let Some((_, jobs)) = self.jobs() else { return 0 };
-        jobs.iter().map(|job| 2 * ITEM_SIZE + job.size()).sum()
+        match self {
+            Self::Listed(jobs) => jobs.iter().map(|job| ITEM_SIZE + job.error.len()).sum(),
+            Self::Due { values, .. } => {
+                values.iter().map(|value| ITEM_SIZE + value.key.len()).sum()
+            }
+            _ => self
+                .jobs()
+                .map_or(0, |(_, jobs)| jobs.iter().map(|job| 2 * ITEM_SIZE + job.size()).sum()),
+        }
     }
 }
 

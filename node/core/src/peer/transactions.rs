@@ -12,7 +12,7 @@ use starling_storage::{
 };
 use starling_wire::codec::bincode::{BorrowDecode, Encode};
 use starling_wire::codec::{Blob, List, WireStamp};
-use starling_wire::{StepOutcome, StepRefusal, TRANSACTION_STEPS_MAX};
+use starling_wire::{StepOutcome, StepRefusal, TRANSACTION_STEPS_MAX, Version};
 
 use super::WireExpected;
 use crate::base::limits::APPEND_EVENTS_MAX;
@@ -137,12 +137,22 @@ pub enum TransactionAnswer {
         /// The stamp of their transaction's decision, if it is known.
         decision: Option<WireStamp>,
     },
+    /// From data format 6 on, in place of `Refused`, if the step's key has a value.
+    RefusedFor {
+        /// The step's place among the steps of this log.
+        place: u8,
+        /// Why it does not hold.
+        reason: StepRefusal,
+        /// The value.
+        found: Box<Version>,
+    },
 }
 
 impl TransactionAnswer {
     pub(super) fn size(&self) -> usize {
         match self {
             Self::Done { steps, .. } => steps.iter().map(StepOutcome::size).sum(),
+            Self::RefusedFor { found, .. } => found.attributes.len() + found.payload.len(),
             Self::Refused { .. } | Self::Released { .. } | Self::Found { .. } => 0,
         }
     }

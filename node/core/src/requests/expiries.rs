@@ -1,17 +1,18 @@
-//! [`Expiries`]: gets an expiry into the log for each value whose time is over.
+//! [`Expiries`]: gets an expiry into the log for each value whose time is over, and a put for each
+//! value that falls due.
 //!
 //! Every home replica asks its storage what is due. The one that makes the cuts of a log proposes those
-//! expiries as an ordered write. Another one does so only if nothing has happened for a while: the
+//! events as an ordered write. Another one does so only if nothing has happened for a while: the
 //! first may have lost its schedule with a damaged table.
 //!
 //! Invariants:
 //!
-//! - A log has at most one such write in flight here. One that fails is forgotten: storage finds its
-//!   values again.
+//! - A log is not swept while such writes of it are in flight here. One that fails is forgotten: storage
+//!   finds its values again.
 //!
 //! The same sweep finds overdue locks. Those go to the subsystem for transactions instead.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use starling_clock::Stamp;
 use starling_storage::{Due, Lock, LogId};
@@ -50,8 +51,8 @@ pub(crate) struct Expiries {
     pub(crate) operations: Operations<StorageCall>,
     /// When storage is asked next.
     sweep_at: Instant,
-    /// The logs whose expiries are in flight.
-    writing: BTreeSet<LogId>,
+    /// The log of each write that is in flight.
+    writing: Vec<LogId>,
     /// The logs that are left to others: until when, and the first value that was due.
     left: BTreeMap<LogId, (Instant, Stamp)>,
 }
@@ -61,7 +62,7 @@ impl Expiries {
         Self {
             operations: Operations::new(ids),
             sweep_at: now.plus_ms(IDLE_MS),
-            writing: BTreeSet::new(),
+            writing: Vec::new(),
             left: BTreeMap::new(),
         }
     }
@@ -91,7 +92,9 @@ impl Expiries {
     /// Takes up the writes that have ended and the answer of storage.
     pub(crate) fn drive(&mut self, kernel: &mut Kernel, writes: &mut Writes) {
         while let Some((log, is_written)) = writes.poll_expired() {
-            self.writing.remove(&log);
+            if let Some(place) = self.writing.iter().position(|writing| *writing == log) {
+                self.writing.swap_remove(place);
+            }
             // More may be due than one write has room for.
             let wait_ms = if is_written { SWEEP_MS / 10 } else { SWEEP_MS };
             self.sweep_at = self.sweep_at.min(kernel.now.mono.plus_ms(wait_ms));
@@ -118,10 +121,16 @@ impl Expiries {
     }
 
     fn handle_due(&mut self, kernel: &mut Kernel, writes: &mut Writes, due: Due) {
+        let mut turn = None;
         for write in due.writes {
-            let first = write.versions().next().expect("an expiry expects its value");
-            if self.is_own_turn(kernel, write.log(), first) {
-                self.writing.insert(write.log());
+            let log = write.log();
+            // The writes of a log follow each other, and the first one decides for all.
+            if turn.is_none_or(|(decided, _)| decided != log) {
+                let first = write.versions().next().expect("it expects its values");
+                turn = Some((log, self.is_own_turn(kernel, log, first)));
+            }
+            if turn == Some((log, true)) {
+                self.writing.push(log);
                 ordered::submit(writes, kernel, Origin::Expiries, write, TIMEOUT_MS);
             }
         }

@@ -32,7 +32,7 @@ use crate::base::types::{
 };
 use crate::clock::time::{KeptClock, Timekeeper, kept_jumped_ms, reached};
 use crate::keyspaces::{KEYSPACES, Keyspace, Keyspaces, split_stamp};
-use crate::local::storage::{Inherited, META_DISKS, StorageRequest};
+use crate::local::storage::{Inherited, Lineage, META_DISKS, StorageRequest};
 use crate::peer::{PeerMessage, RingMessage, WriteOutcome, decode_event};
 use crate::runtime::health::{Degradation, Health, MemberHealth};
 use crate::runtime::round_trip::RoundTrip;
@@ -403,6 +403,12 @@ impl Kernel {
     pub(crate) fn only_place(&self, keyspace: KeyspaceId, key: &[u8]) -> Option<u32> {
         let keyspace = self.keyspaces.get_id(keyspace).filter(|keyspace| !keyspace.is_topic())?;
         Some(self.cluster.partitioning(keyspace).ring_partition_of(key))
+    }
+
+    /// What storage needs to find the values that the events of a log have replaced.
+    pub(crate) fn lineage(&self, keyspace: &Keyspace, log: LogId, for_jobs: bool) -> Lineage {
+        let may_lack_versions = self.inherited(keyspace.id).is_some();
+        Lineage { log, created: keyspace.created, may_lack_versions, for_jobs }
     }
 
     /// What this node's disk may have missed in the history of a keyspace's keys.

@@ -5,7 +5,7 @@
 //! snapshot. The node adds its stamp after a record's own headers. So the headers before a stamp are copied, and
 //! those after it are the producer's.
 
-use starling_event::{ERASED_HEADER, ERASED_PUT_HEADER, SNAPSHOT_HEADER, TTL_HEADER};
+use starling_event::{DUE_HEADER, ERASED_HEADER, ERASED_PUT_HEADER, SNAPSHOT_HEADER, TTL_HEADER};
 use starling_storage::batch::{KEYLESS_HEADER, Record};
 
 /// A name and a value.
@@ -49,5 +49,5 @@ pub(super) fn without_copied<'a>(record: &Record<'a>) -> Vec<Header<'a>> {
 }
 
 fn has_effect(name: &str) -> bool {
-    matches!(name, TTL_HEADER | ERASED_HEADER | ERASED_PUT_HEADER | SNAPSHOT_HEADER)
+    matches!(name, TTL_HEADER | DUE_HEADER | ERASED_HEADER | ERASED_PUT_HEADER | SNAPSHOT_HEADER)
 }

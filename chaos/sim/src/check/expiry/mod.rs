@@ -20,7 +20,7 @@ mod times;
 
 use super::{Facts, Violation};
 use key::Key;
-use times::Times;
+pub(super) use times::Times;
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
     let (mut violations, times) = (Vec::new(), Times::new(facts.history));

@@ -30,7 +30,7 @@ const SLOWER: u64 = 15;
 const STORED_US: u64 = 2_500_000;
 
 /// See the module documentation.
-pub(super) struct Times {
+pub(crate) struct Times {
     apart_us: u64,
     has_wrong_clocks: bool,
     /// From each jump that most nodes may have missed, until they were back.
@@ -40,7 +40,7 @@ pub(super) struct Times {
 }
 
 impl Times {
-    pub(super) fn new(history: &History) -> Self {
+    pub(crate) fn new(history: &History) -> Self {
         let is_jump = |it: &&Incident| matches!(it.what, IncidentKind::Clock { .. });
         let jumps = || history.incidents.iter().filter(is_jump).map(|it| it.at_us);
         let unseen = jumps().filter_map(|at_us| {
@@ -58,21 +58,21 @@ impl Times {
     }
 
     /// Before this, nothing may treat the value as expired.
-    pub(super) fn earliest_us(&self, write: &TimedWrite) -> u64 {
+    pub(crate) fn earliest_us(&self, write: &TimedWrite) -> u64 {
         let Some(ttl_us) = write.ttl_ms.map(|ms| ms * 1000) else { return u64::MAX };
         let drift_us = if self.has_wrong_clocks { ttl_us / DRIFT } else { 0 };
         (write.from_us() + ttl_us).saturating_sub(self.apart_us + drift_us)
     }
 
     /// Why a value may have expired by then although that is early.
-    pub(super) fn excuse(&self, write: &TimedWrite, at_us: u64) -> Option<Excuse> {
+    pub(crate) fn excuse(&self, write: &TimedWrite, at_us: u64) -> Option<Excuse> {
         let is_hit =
             |it: &RangeInclusive<u64>| *it.start() <= at_us && write.from_us() <= *it.end();
         Excuse::Clocks.when(write.ttl_ms.is_some() && self.unseen.iter().any(is_hit))
     }
 
     /// How much longer than [`Self::latest_us`] says a value may live, as of `at_us`.
-    pub(super) fn unmeasured_us(&self, write: &TimedWrite, at_us: u64) -> u64 {
+    pub(crate) fn unmeasured_us(&self, write: &TimedWrite, at_us: u64) -> u64 {
         let periods = self
             .unmeasured
             .iter()
@@ -81,7 +81,7 @@ impl Times {
     }
 
     /// From this on, a value that existed at `seen_us` must count as expired.
-    pub(super) fn latest_us(&self, write: &TimedWrite, seen_us: u64) -> Option<u64> {
+    pub(crate) fn latest_us(&self, write: &TimedWrite, seen_us: u64) -> Option<u64> {
         let ttl_us = write.ttl_ms? * 1000;
         let slower_us = if self.has_wrong_clocks { ttl_us / SLOWER } else { 0 };
         Some(seen_us + ttl_us + slower_us + self.apart_us)

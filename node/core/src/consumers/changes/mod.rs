@@ -8,8 +8,8 @@
 //! - A subscription is in the table exactly as long as its operation.
 
 mod backup_pace;
-pub(crate) mod counts;
 mod filters;
+pub(crate) mod inquiries;
 pub mod log_subscription;
 mod logs;
 mod prefixes;

@@ -93,11 +93,11 @@ impl Context {
     pub(super) async fn write_record(
         &mut self,
         queue: &QueueName,
-        record: Option<QueueRecord>,
+        record: Option<&QueueRecord>,
         known: Option<Stamp>,
     ) -> Result<bool, WireError> {
         let condition = known.map_or(Condition::Absent, |stamp| Condition::Version(stamp.into()));
-        let value = record.as_ref().map(QueueRecord::encode);
+        let value = record.map(QueueRecord::encode);
         let write =
             state_table::write(records::queue_key(queue), value, Bytes::new(), Some(condition));
         let response =
@@ -136,6 +136,8 @@ impl Context {
         let check = |answer| match answer {
             QueueAnswer::Refused(error) => Err(error),
             QueueAnswer::Settled(_)
+            | QueueAnswer::Listed(_)
+            | QueueAnswer::Due { .. }
             | QueueAnswer::Progress(_)
             | QueueAnswer::ProgressWithGaps(..) => Ok(Some(answer)),
             // `Missing`. No server gives any other answer to these requests.

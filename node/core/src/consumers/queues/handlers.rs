@@ -11,11 +11,12 @@ use std::collections::BTreeMap;
 use starling_storage::{KeyspaceId, RequestId};
 use starling_wire::codec::Text;
 use starling_wire::{
-    ErrorCode, JobReceipt, QueueGaps, QueueRequest, QueueResponse, QueueSetting, QueueSettings,
-    Row, Verdict, WireError,
+    ErrorCode, JobFilter, JobReceipt, QueueGaps, QueueRequest, QueueResponse, QueueSetting,
+    QueueSettings, Row, Verdict, WireError,
 };
 
 use super::dead_letters::{self, Removal};
+use super::open_jobs;
 use super::operation::{Context, HandlerCall};
 use super::records::{self, QueueRecord};
 use crate::base::error::Refusal;
@@ -48,7 +49,24 @@ pub(super) async fn handle(
     let (cx, queue) = (&mut cx, &queue);
     let response = match request {
         QueueRequest::Settle(verdicts) => settle(cx, verdicts.0).await?,
-        QueueRequest::Create(settings) => create(cx, queue, &settings, ids.new_queue).await?,
+        QueueRequest::Create(settings) => {
+            create(cx, queue, (&settings, None), ids.new_queue).await?
+        }
+        QueueRequest::CreateFiltered(settings, filter) => {
+            create(cx, queue, (&settings, Some(&filter)), ids.new_queue).await?
+        }
+        QueueRequest::ListJobs { stage, after, limit } => {
+            open_jobs::list(cx, queue, stage, after, limit).await?
+        }
+        QueueRequest::ListDue { after, limit } => {
+            open_jobs::list_due(cx, queue, after, limit).await?
+        }
+        QueueRequest::RunNow(places) => {
+            open_jobs::change(cx, queue, &places, ServerRequest::RunNow).await?
+        }
+        QueueRequest::GiveUp(places) => {
+            open_jobs::change(cx, queue, &places, ServerRequest::GiveUp).await?
+        }
         QueueRequest::Alter(changes) => alter(cx, queue, &changes).await?,
         QueueRequest::Drop => drop_queue(cx, queue).await?,
         QueueRequest::Describe => describe(cx, queue).await?,
@@ -75,16 +93,26 @@ pub(super) async fn handle(
     Ok(response.unwrap_or(QueueResponse::Missing))
 }
 
-async fn create(cx: &mut Context, queue: &QueueName, wanted: &[QueueSetting], id: u64) -> Handled {
+/// A request that names no filter accepts a queue with any filter.
+async fn create(
+    cx: &mut Context,
+    queue: &QueueName,
+    (wanted, filter): (&[QueueSetting], Option<&JobFilter>),
+    id: u64,
+) -> Handled {
     let record = loop {
         if let Some((record, _)) = cx.read_record(queue, state_table::create).await? {
+            check_same_filter(queue, &record.filter, filter)?;
             check_same(queue, record.settings, wanted)?;
             break record;
         }
-        let settings = QueueSettings::default().with(wanted);
-        let record =
-            QueueRecord { id, first_partitions: cx.keyspace_of(queue)?.partitions(), settings };
-        if cx.write_record(queue, Some(record), None).await? {
+        let record = QueueRecord {
+            id,
+            first_partitions: cx.keyspace_of(queue)?.partitions(),
+            settings: QueueSettings::default().with(wanted),
+            filter: filter.cloned().unwrap_or_default(),
+        };
+        if cx.write_record(queue, Some(&record), None).await? {
             break record;
         }
     };
@@ -96,7 +124,7 @@ async fn create(cx: &mut Context, queue: &QueueName, wanted: &[QueueSetting], id
 async fn alter(cx: &mut Context, queue: &QueueName, changes: &[QueueSetting]) -> Handled {
     while let Some((record, stamp)) = cx.read_record(queue, state_table::find).await? {
         let settings = altered(record.settings, changes)?;
-        if cx.write_record(queue, Some(QueueRecord { settings, ..record }), Some(stamp)).await? {
+        if cx.write_record(queue, Some(&QueueRecord { settings, ..record }), Some(stamp)).await? {
             cx.send(HandlerCall::Reload);
             return Ok(Some(QueueResponse::Settings(settings.to_list().into())));
         }
@@ -130,10 +158,12 @@ async fn describe(cx: &mut Context, queue: &QueueName) -> Handled {
     });
     let (partitions, gaps): (Vec<_>, Vec<_>) = progress.unzip();
     let (settings, partitions) = (record.settings.to_list().into(), partitions.into());
-    Ok(Some(if gaps.iter().all(|gaps| *gaps == QueueGaps::default()) {
+    let has_gaps = gaps.iter().any(|gaps| *gaps != QueueGaps::default());
+    Ok(Some(if record.filter.is_empty() && !has_gaps {
         QueueResponse::Described { settings, partitions }
     } else {
-        QueueResponse::DescribedWithGaps { settings, partitions, gaps: gaps.into() }
+        let filter = Box::new(record.filter);
+        QueueResponse::DescribedInFull { settings, partitions, gaps: gaps.into(), filter }
     }))
 }
 
@@ -191,13 +221,26 @@ fn names_of(cx: &Context, row: &Row) -> Option<(Text, Text)> {
     Some((keyspace.settings.name.clone(), queue.name))
 }
 
-fn for_all_partitions(
+pub(super) fn for_all_partitions(
     cx: &Context,
     queue: &QueueName,
     request: impl Fn(u32) -> ServerRequest,
 ) -> Result<Vec<(u32, ServerRequest)>, Refusal> {
     let partitions = 0..cx.keyspace_of(queue)?.partitions();
     Ok(partitions.map(|partition| (partition, request(partition))).collect())
+}
+
+fn check_same_filter(
+    queue: &QueueName,
+    known: &JobFilter,
+    wanted: Option<&JobFilter>,
+) -> Result<(), WireError> {
+    let Some(wanted) = wanted.filter(|wanted| *wanted != known) else { return Ok(()) };
+    let name = queue.name.as_str();
+    let text = format!(
+        "queue {name:?} selects ({known}), not ({wanted}), and a filter cannot change: use another name, or drop the queue"
+    );
+    Err(WireError::new(ErrorCode::OutOfBounds, text))
 }
 
 /// Checks that an existing queue has the settings that a request to create it asks for.

@@ -20,6 +20,7 @@ mod calls;
 mod cleanup;
 mod dead_letters;
 mod handlers;
+mod open_jobs;
 mod operation;
 mod partition;
 mod receive;
@@ -285,7 +286,7 @@ impl Queues {
     /// is handed out.
     pub(crate) fn handle_erased(&mut self) {
         self.io.erasures += 1;
-        self.servers.values_mut().for_each(Server::forget_events);
+        self.servers.values_mut().for_each(Server::forget_values);
         self.due.extend(self.watched.iter().cloned());
     }
 
@@ -390,17 +391,17 @@ impl Queues {
         }
         let Some(answer) = call.answer.take() else { return Next::Wait(None) };
         if EVENT_BYTES_MAX < self.event_bytes {
-            self.event_bytes = self.servers.values().map(Server::event_bytes).sum();
+            self.event_bytes = self.servers.values().map(Server::value_bytes).sum();
             if EVENT_BYTES_MAX / 2 < self.event_bytes {
-                self.servers.values_mut().for_each(Server::forget_events);
+                self.servers.values_mut().for_each(Server::forget_values);
                 self.event_bytes = 0;
             }
         }
         let id = &call.state.server;
         if let Some(server) = self.servers.get_mut(&id.name).filter(|server| server.id == *id) {
-            let before = server.event_bytes();
+            let before = server.value_bytes();
             server.handle_read(context.kernel, &mut self.io, &call.state, answer);
-            self.event_bytes += server.event_bytes().saturating_sub(before);
+            self.event_bytes += server.value_bytes().saturating_sub(before);
             self.due.insert(id.name.clone());
         }
         Next::Done

@@ -72,8 +72,7 @@ impl QueueOperation {
         request: QueueRequest,
         new_id: u64,
     ) -> Self {
-        let is_read = request.is_about_all()
-            || matches!(request, QueueRequest::Describe | QueueRequest::DeadLetters { .. });
+        let is_read = request.is_read();
         let ids = handlers::Ids { new_queue: new_id, request: header.request };
         Self {
             client,

@@ -3,7 +3,7 @@
 //!
 //! | key | value | written |
 //! |---|---|---|
-//! | `queue/KEYSPACE/NAME` | the queue's id and settings | by the node that takes an operator's request |
+//! | `queue/KEYSPACE/NAME` | the queue's id, settings and filter | by the node that takes an operator's request |
 //! | `jobs/KEYSPACE/ID/PARTITION` | the state of a partition | by the node that serves the partition |
 //! | `dead/KEYSPACE/ID/PARTITION/OFFSET` | a dead letter | likewise |
 //! | `quote/KEYSPACE/ID/PARTITION/OFFSET/TIME:`, and the event | the letter's error, as plain text | likewise |
@@ -22,7 +22,7 @@ use bytes::Bytes;
 use starling_event::{KeyspaceId, QUOTE_PREFIX, Quote};
 use starling_wire::codec::bincode::{BorrowDecode, Encode};
 use starling_wire::codec::{self, List};
-use starling_wire::{DeadJob, JobReceipt, QueueSetting, QueueSettings};
+use starling_wire::{DeadJob, JobFilter, JobReceipt, QueueSetting, QueueSettings};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::partition::{Attempt, LeaseId};
@@ -31,14 +31,16 @@ use crate::peer::QueueName;
 
 /// The version of the value layout, which is the first byte of each value.
 const VERSION: u8 = 1;
+/// The first byte of the record of a queue that has a filter.
+const FILTERED: u8 = 2;
 /// The key prefixes of queue settings, partition states and dead letters.
 const QUEUE: &str = "queue/";
 const JOBS: &str = "jobs/";
 const DEAD: &str = "dead/";
 const KINDS: [&str; 4] = [QUEUE, JOBS, DEAD, QUOTE_PREFIX];
 
-/// A queue's id and settings.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A queue's id, settings and filter.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct QueueRecord {
     /// Chosen at random when the queue is created.
     pub(super) id: u64,
@@ -46,16 +48,29 @@ pub(super) struct QueueRecord {
     /// are added later are always read from their first event.
     pub(super) first_partitions: u32,
     pub(super) settings: QueueSettings,
+    /// Never changes.
+    pub(super) filter: JobFilter,
 }
 
 impl QueueRecord {
     pub(super) fn encode(&self) -> Bytes {
-        encode(&(self.id, self.first_partitions, List(self.settings.to_list())))
+        let basics = (self.id, self.first_partitions, List(self.settings.to_list()));
+        if self.filter.is_empty() {
+            return encode(&basics);
+        }
+        let mut value = vec![FILTERED];
+        codec::encode(&(basics, &self.filter), &mut value);
+        value.into()
     }
 
     pub(super) fn decode(value: &[u8]) -> Option<Self> {
-        let (id, first_partitions, settings): (u64, u32, List<QueueSetting>) = decode(value)?;
-        Some(Self { id, first_partitions, settings: QueueSettings::default().with(&settings) })
+        type Basics = (u64, u32, List<QueueSetting>);
+        let ((id, first_partitions, settings), filter): (Basics, JobFilter) = match value {
+            [FILTERED, rest @ ..] => codec::decode(rest).ok()?,
+            _ => (decode(value)?, JobFilter::default()),
+        };
+        let settings = QueueSettings::default().with(&settings);
+        Some(Self { id, first_partitions, settings, filter })
     }
 }
 
@@ -189,10 +204,12 @@ mod tests {
     #[test]
     fn records_are_read_as_they_were_written() {
         let settings = QueueSettings::default().with(&[QueueSetting::Attempts(9)]);
-        let record = QueueRecord { id: u64::MAX, first_partitions: 3, settings };
-        let value = record.encode();
-        assert_eq!(QueueRecord::decode(&value), Some(record));
-        assert!((0..value.len()).all(|size| QueueRecord::decode(&value[..size]).is_none()));
+        for filter in [JobFilter::new(), JobFilter::new().prefix("a").became("state", "1")] {
+            let record = QueueRecord { id: u64::MAX, first_partitions: 3, settings, filter };
+            let value = record.encode();
+            assert_eq!(QueueRecord::decode(&value), Some(record));
+            assert!((0..value.len()).all(|size| QueueRecord::decode(&value[..size]).is_none()));
+        }
         assert_eq!(queue_of(&queue_key(&queue(7, "a.b"))), Some(queue(7, "a.b")));
         assert_eq!(dead_place(&dead_key(7, 8, (9, 300))), Some((9, 300)));
     }

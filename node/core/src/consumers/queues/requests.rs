@@ -4,8 +4,8 @@
 
 use starling_storage::RetentionRule;
 use starling_wire::{
-    Header, JOB_ERROR_SIZE_MAX, QUEUE_BATCH_MAX, QUEUE_WAIT_MS_MAX, QueueRequest, QueueResponse,
-    QueueSetting, QueueSettings, Response, Verdict,
+    Header, JOB_ERROR_SIZE_MAX, JobFilter, QUEUE_BATCH_MAX, QUEUE_WAIT_MS_MAX, QueueRequest,
+    QueueResponse, QueueSetting, QueueSettings, Response, Verdict,
 };
 
 use super::operation::QueueOperation;
@@ -13,6 +13,7 @@ use super::partition::shortened;
 use super::receive::Receive;
 use super::{Queues, check_entry, records};
 use crate::base::error::Refusal;
+use crate::base::selector::Selector;
 use crate::base::types::Client;
 use crate::clock::limit::Limit;
 use crate::keyspaces::settings::check_name;
@@ -60,7 +61,7 @@ impl Queues {
             let keyspace = kernel.keyspace(keyspace)?;
             let queue = QueueName { keyspace: keyspace.id.0, name: name.into() };
             check(&keyspace, &queue, &mut request)?;
-            check_retry_time(kernel, &keyspace, &request)?;
+            check_waiting_time(kernel, &keyspace, &request)?;
             queue
         };
         let QueueRequest::Receive { max, wait_ms } = request else {
@@ -93,15 +94,23 @@ impl Queues {
     }
 }
 
-/// Refuses a setting that would retry jobs for longer than the log keeps their events. Such jobs
-/// would be lost without leaving a dead letter (the record of a permanently failed job).
-fn check_retry_time(
+/// Refuses to let jobs wait for longer than the log keeps their events. Such jobs would be lost without
+/// leaving a dead letter (the record of a permanently failed job).
+fn check_waiting_time(
     kernel: &Kernel,
     keyspace: &Keyspace,
     request: &QueueRequest,
 ) -> Result<(), Refusal> {
-    let (QueueRequest::Create(changes) | QueueRequest::Alter(changes)) = request else {
-        return Ok(());
+    let postponed_ms = |(_, verdict): &(_, Verdict)| match *verdict {
+        Verdict::Postpone { delay_ms } => delay_ms,
+        _ => 0,
+    };
+    let waiting_ms = match request {
+        QueueRequest::Create(changes)
+        | QueueRequest::CreateFiltered(changes, _)
+        | QueueRequest::Alter(changes) => QueueSettings::default().with(changes).retry_for_ms,
+        QueueRequest::Settle(verdicts) => verdicts.iter().map(postponed_ms).max().unwrap_or(0),
+        _ => return Ok(()),
     };
     let usual_ms = kernel.limits.topic_history_ms;
     let kept_ms = match keyspace.log_policy().rule {
@@ -109,10 +118,9 @@ fn check_retry_time(
         RetentionRule::Extended { own, .. } => own.age_ms.map(|ms| ms.max(usual_ms)),
         RetentionRule::Default | RetentionRule::Topic => Some(usual_ms),
     };
-    let retry_for_ms = QueueSettings::default().with(changes).retry_for_ms;
-    if retry_for_ms > 0 && kept_ms.is_some_and(|kept_ms| kept_ms <= retry_for_ms) {
+    if waiting_ms > 0 && kept_ms.is_some_and(|kept_ms| kept_ms <= waiting_ms) {
         return Err(Refusal::OutOfBounds(
-            "the log would lose jobs that are retried for so long: keep it longer first, with `starling keyspace alter --log-age`",
+            "the log would lose jobs that are retried or postponed for so long: keep it longer first, with `starling keyspace alter --log-age`",
         ));
     }
     Ok(())
@@ -135,6 +143,16 @@ fn check(
     match request {
         QueueRequest::Create(settings) | QueueRequest::Alter(settings) => {
             settings.iter().try_for_each(|setting| setting.check()).map_err(Refusal::OutOfBounds)
+        }
+        QueueRequest::CreateFiltered(settings, filter) => {
+            Selector::new(JobFilter::clone(filter)).map_err(Refusal::OutOfBounds)?;
+            settings.iter().try_for_each(|setting| setting.check()).map_err(Refusal::OutOfBounds)
+        }
+        QueueRequest::ListJobs { limit, .. } | QueueRequest::ListDue { limit, .. } => {
+            require((1..=QUEUE_BATCH_MAX).contains(limit), "a page has 1 to 1,000 jobs")
+        }
+        QueueRequest::RunNow(places) | QueueRequest::GiveUp(places) => {
+            require(is_batch(places.len()), "a request names at most 1,000 jobs")
         }
         QueueRequest::Receive { max, wait_ms } => {
             require((1..=QUEUE_BATCH_MAX).contains(max), "a request gets 1 to 1,000 jobs")?;

@@ -6,14 +6,22 @@
 
 use bytes::Bytes;
 use starling_clock::Stamp;
-use starling_event::{Annotation, Marks};
-use starling_storage::{Error, Event, LogId, Order, View};
+use starling_event::{Action, Annotation, Attributes, Marks, Role, tombstone_stamp};
+use starling_storage::{Error, Event, LogId, Logged, Order, View};
+use starling_wire::codec::WireAttributes;
+use starling_wire::{Replaced, Version};
 
 use crate::local::replica::predecessor;
+use crate::local::storage::Lineage;
 
 /// Most events and bytes of a log that are searched for a late version.
 const SEARCHED_EVENTS_MAX: usize = 1024;
 const SEARCHED_BYTES_MAX: usize = 1 << 20;
+
+/// A search for the previous value of a job gives up once it has passed over this many puts that were
+/// due later, or this many bytes of them.
+const PASSED_DUE_MAX: usize = 64;
+const PASSED_DUE_BYTES_MAX: usize = 4 << 20;
 
 /// An event of a log.
 #[derive(Clone, Debug)]
@@ -67,6 +75,55 @@ pub fn find_predecessors(
         }
     }
     Ok(found)
+}
+
+/// The value that an event of a log has replaced, as clients are told.
+pub(super) fn replaced_by(
+    view: &View,
+    lineage: Lineage,
+    logged: &Logged,
+) -> Result<Replaced, Error> {
+    let event = &logged.change.event;
+    let stamp = match event.role() {
+        Role::Expiry { of } => tombstone_stamp(of),
+        _ => event.stamp,
+    };
+    let (key, offset) = (event.key.clone(), logged.offset);
+    let mut successor = Successor { key, stamp, offset, created: lineage.created };
+    let mut passed_bytes = 0;
+    for _ in 0..=PASSED_DUE_MAX {
+        let version = match find_one(view, lineage.log, &successor)? {
+            Predecessor::InLog(version) | Predecessor::Version(version) => version,
+            Predecessor::Nothing if !lineage.may_lack_versions => return Ok(Replaced::Nothing),
+            Predecessor::Nothing | Predecessor::Dropped | Predecessor::Unknown => break,
+        };
+        if !(lineage.for_jobs && version.is_due_later()) {
+            return Ok(value_of(version));
+        }
+        passed_bytes += version.data_size();
+        if PASSED_DUE_BYTES_MAX < passed_bytes {
+            break;
+        }
+        successor.stamp = version.stamp;
+    }
+    Ok(Replaced::NotKept)
+}
+
+fn value_of(version: Event) -> Replaced {
+    let Event { stamp, request, action, attributes, payload, .. } = version;
+    match action {
+        Action::Put => Replaced::Value(Version {
+            stamp: stamp.into(),
+            request,
+            action,
+            attributes: WireAttributes(Annotation::for_clients(&attributes)),
+            payload: payload.into(),
+        }),
+        Action::Delete if Attributes::decode(&attributes).is_ok_and(|it| it.is_erased_put()) => {
+            Replaced::NotKept
+        }
+        Action::Delete => Replaced::Nothing,
+    }
 }
 
 fn find_one(view: &View, log: LogId, event: &Successor) -> Result<Predecessor, Error> {

@@ -7,6 +7,7 @@ use starling_storage::{
     PartitionCursor, Scan, ScanBudget, View, Work,
 };
 
+use super::jobs;
 use crate::base::limits::{
     APPEND_EVENTS_MAX, CONDITIONAL_BYTES_MAX, COUNT_BYTES_MAX, PEER_READ_EVENTS_MAX,
     SCAN_BYTES_MIN, SCAN_STEPS_MAX,
@@ -33,6 +34,7 @@ pub(super) fn work_of(request: &StorageRequest) -> Work {
         | StorageRequest::ChangesAt { .. }
         | StorageRequest::Log { .. }
         | StorageRequest::LogAt { .. }
+        | StorageRequest::Jobs { .. }
         | StorageRequest::Count { .. } => Work::Consume,
         _ => Work::Read,
     }
@@ -75,6 +77,13 @@ pub(super) fn read(
             Ok(StorageAnswer::Log { first, removed: view.removed_tail(log), events, end })
         }
         StorageRequest::Records { log, from } => super::records::of_log(view, log, from),
+        StorageRequest::Jobs { lineage, from, selector } => {
+            jobs::page(view, lineage, from, &selector)
+        }
+        StorageRequest::Replaced(lineage, offsets) => jobs::replaced(view, lineage, &offsets),
+        StorageRequest::DueValues { log, after, limit, selector } => {
+            jobs::due_values(view, log, after, limit, &selector)
+        }
         StorageRequest::LogAt { log, stamp } => {
             Ok(StorageAnswer::Sequence(view.whole_log_at(log, stamp)?))
         }

@@ -15,15 +15,23 @@ pub(super) fn answer(first: Stamp, outcome: Transacted) -> TransactionAnswer {
             first: first.into(),
             steps: results.into_iter().map(step_outcome).collect(),
         },
-        Transacted::Refused(place, failure) => TransactionAnswer::Refused {
-            place: u8::try_from(place).expect("a transaction has at most 100 steps"),
-            reason: match failure {
+        Transacted::Refused(place, failure, found) => {
+            let place = u8::try_from(place).expect("a transaction has at most 100 steps");
+            let reason = match failure {
                 StepFailure::Conflict(newest) => {
                     StepRefusal::Conflict { newest: newest.map(WireStamp) }
                 }
                 StepFailure::Rejected(rejected) => StepRefusal::Rejected(rejected),
-            },
-        },
+            };
+            match found {
+                Some(found) => TransactionAnswer::RefusedFor {
+                    place,
+                    reason,
+                    found: Box::new(version_of(&found)),
+                },
+                None => TransactionAnswer::Refused { place, reason },
+            }
+        }
         Transacted::Released(were_held) => TransactionAnswer::Released { were_held },
         Transacted::Found(decision) => {
             TransactionAnswer::Found { decision: decision.map(WireStamp) }

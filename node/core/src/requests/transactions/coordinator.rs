@@ -76,7 +76,9 @@ pub(super) async fn run(cx: &mut Context, attempt: &Attempt) -> Answer {
                 locker::release(cx, attempt);
                 let step = attempt.plan.place_of(step.0, &step.1);
                 let step = step.filter(|_| digest == attempt.plan.digest);
-                return step.map(|step| RefusedStep { step, reason }.into()).ok_or(ID_REUSED);
+                return step
+                    .map(|step| RefusedStep { step, reason, found: None }.into())
+                    .ok_or(ID_REUSED);
             }
             ref undecided => {
                 undecided.as_ref().map(|stored| (&stored.status, stored.stamp)).unzip()
@@ -108,10 +110,10 @@ pub(super) async fn run(cx: &mut Context, attempt: &Attempt) -> Answer {
             }
             Some(Intent::ReportReusedId(refusal)) => return Err(refusal.clone()),
             Some(Intent::RefuseStep(step)) if bar.is_some_and(|bar| attempt.arrived <= bar) => {
-                return Ok((*step).into());
+                return Ok(step.clone().into());
             }
             Some(Intent::RefuseStep(step)) => {
-                (status_of_refusal(*step, floor, attempt), (attempt.seen, attempt.until))
+                (status_of_refusal(step, floor, attempt), (attempt.seen, attempt.until))
             }
             Some(Intent::Commit(..)) if bar.is_some_and(|bar| attempt.arrived < bar) => {
                 let why = "another attempt under its id has overtaken it".to_owned();
@@ -298,7 +300,7 @@ fn last_lock_of(status: &Status, attempt: &Attempt) -> Option<Stamp> {
 
 /// The status that must be stored before the client is told that a step was refused. `floor` is the
 /// floor of the previous status.
-fn status_of_refusal(refused: RefusedStep, floor: Stamp, attempt: &Attempt) -> Status {
+fn status_of_refusal(refused: &RefusedStep, floor: Stamp, attempt: &Attempt) -> Status {
     if attempt.plan.is_format_6 && !mutation::is(Mutation::RefusalSticks) {
         return Status::Barred { floor: floor.max(Stamp::new(attempt.arrived, NodeId(0))).into() };
     }

@@ -190,7 +190,7 @@ impl Locker {
         for answer in &self.answers {
             match answer {
                 Answer::Pending | Answer::Held(..) => {}
-                Answer::Refused(refused) => refusals.push(*refused),
+                Answer::Refused(refused) => refusals.push(refused.clone()),
                 Answer::Found(decision) => found.push(*decision),
                 Answer::Reused(refusal) => return Some(Locked::Reused(refusal.clone())),
                 Answer::Failed(refusal) => failure = Some(Locked::Failed(refusal.clone())),
@@ -338,7 +338,10 @@ fn answer_of(part: &Part, reply: TransactionReply, was_waiting: bool) -> Answer 
             Answer::Held(first.0, steps.0)
         }
         Ok(TransactionAnswer::Refused { place, reason }) => {
-            Answer::Refused(part.refused_step(place, reason))
+            Answer::Refused(part.refused_step(place, reason, None))
+        }
+        Ok(TransactionAnswer::RefusedFor { place, reason, found }) => {
+            Answer::Refused(part.refused_step(place, reason, Some(found)))
         }
         Ok(TransactionAnswer::Found { decision }) => Answer::Found(decision.map(|stamp| stamp.0)),
         Ok(_) => Answer::Failed(undecided(LOST)),

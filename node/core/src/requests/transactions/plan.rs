@@ -66,16 +66,22 @@ pub(super) struct Part {
 
 /// The step that caused a transaction to be refused, and why. `step` is its index in the client's
 /// request.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct RefusedStep {
     pub(super) step: usize,
     pub(super) reason: StepRefusal,
+    /// The value of the step's key, if it has one and its log has told it.
+    pub(super) found: Option<Box<starling_wire::Version>>,
 }
 
 impl From<RefusedStep> for Response {
     fn from(refused: RefusedStep) -> Self {
         let step = u8::try_from(refused.step).expect("a transaction has at most 100 steps");
-        Self::TransactionRefused { step, reason: refused.reason }
+        let reason = refused.reason;
+        match refused.found {
+            Some(found) => Self::TransactionRefusedFor { step, reason, found },
+            None => Self::TransactionRefused { step, reason },
+        }
     }
 }
 
@@ -167,7 +173,7 @@ impl Plan {
             size += outcome.size();
             if TRANSACTION_BYTES_MAX < size {
                 let reason = StepRefusal::Rejected(Rejected::from(RejectionReason::TooLarge));
-                return Err(RefusedStep { step, reason });
+                return Err(RefusedStep { step, reason, found: None });
             }
         }
         Ok(outcomes)
@@ -181,9 +187,14 @@ impl Part {
     }
 
     /// Attributes a refusal to the step with the index `place` within this part.
-    pub(super) fn refused_step(&self, place: u8, reason: StepRefusal) -> RefusedStep {
+    pub(super) fn refused_step(
+        &self,
+        place: u8,
+        reason: StepRefusal,
+        found: Option<Box<starling_wire::Version>>,
+    ) -> RefusedStep {
         let step = self.places.get(usize::from(place)).copied().unwrap_or(self.places[0]);
-        RefusedStep { step, reason }
+        RefusedStep { step, reason, found }
     }
 }
 

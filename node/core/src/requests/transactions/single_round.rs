@@ -47,7 +47,10 @@ pub(super) async fn apply(
         match reply.into_answer().map_err(failed)? {
             TransactionAnswer::Done { steps, .. } => by_part.push(steps.0),
             TransactionAnswer::Refused { place, reason } => {
-                return Ok(Applied::Refused(part.refused_step(place, reason)));
+                return Ok(Applied::Refused(part.refused_step(place, reason, None)));
+            }
+            TransactionAnswer::RefusedFor { place, reason, found } => {
+                return Ok(Applied::Refused(part.refused_step(place, reason, Some(found))));
             }
             TransactionAnswer::Released { .. } | TransactionAnswer::Found { .. } => {
                 return Err(failed(LOST));

@@ -1,4 +1,5 @@
-//! Gives a put its deadline, by its own time to live or that of its keyspace.
+//! Gives a put its deadline, by its own time to live or that of its keyspace. For a value that is due
+//! later, the time to live counts from the due time.
 
 use bytes::Bytes;
 use starling_storage::{
@@ -6,29 +7,47 @@ use starling_storage::{
     Ttl, batch,
 };
 
+use super::due_times;
 use crate::base::error::Refusal;
 use crate::keyspaces::Keyspace;
 use crate::runtime::kernel::Kernel;
 use crate::topology::format::Features;
 
-/// Annotates an event that is written now, if it is a value that expires.
+/// Fixes the times of an event that is written now, if it is a value that expires or is due later.
 pub(crate) fn set(kernel: &Kernel, keyspace: &Keyspace, event: &mut Event) -> Result<(), Refusal> {
-    let Some(ttl) = ttl(kernel, keyspace, event)? else { return Ok(()) };
-    // A time that is behind would let it expire early.
-    if !kernel.time.cluster.knows_ttl() {
-        return Err(Refusal::Starting);
-    }
-    annotate(event, ttl.deadline_ms(kernel.time.ttl_ms(kernel.now)))
+    // A time that is behind would let the value expire or fall due early.
+    let now_ms = || {
+        let is_known = kernel.time.cluster.knows_ttl();
+        is_known.then(|| kernel.time.ttl_ms(kernel.now)).ok_or(Refusal::Starting)
+    };
+    set_from(kernel, keyspace, event, now_ms)
 }
 
-/// The same for an imported event that keeps its stamp: its time counts from there.
+/// The same for an imported event that keeps its stamp: its times count from there.
 pub(crate) fn set_by_stamp(
     kernel: &Kernel,
     keyspace: &Keyspace,
     event: &mut Event,
 ) -> Result<(), Refusal> {
-    let Some(ttl) = ttl(kernel, keyspace, event)? else { return Ok(()) };
-    annotate(event, ttl.deadline_ms(kernel.time.ttl_at(event.stamp)))
+    let stamp = event.stamp;
+    set_from(kernel, keyspace, event, || Ok(kernel.time.ttl_at(stamp)))
+}
+
+fn set_from(
+    kernel: &Kernel,
+    keyspace: &Keyspace,
+    event: &mut Event,
+    written_ms: impl FnOnce() -> Result<u64, Refusal>,
+) -> Result<(), Refusal> {
+    let (ttl, due) = (ttl(kernel, keyspace, event)?, due_times::wanted(event)?);
+    if ttl.is_none() && due.is_none() {
+        return Ok(());
+    }
+    let mut start_ms = written_ms()?;
+    if let Some(due) = due {
+        start_ms = start_ms.max(due_times::fix(kernel, keyspace, event, (due, start_ms))?);
+    }
+    ttl.map_or(Ok(()), |ttl| annotate(event, ttl.deadline_ms(start_ms)))
 }
 
 /// The attributes of a batch that is written now. With a key index, they have what each replica needs

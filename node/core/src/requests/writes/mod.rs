@@ -14,6 +14,7 @@ mod across;
 pub(crate) mod append;
 pub(crate) mod deadlines;
 mod dedup;
+mod due_times;
 pub(crate) mod import;
 mod latency;
 mod lookup;

@@ -226,8 +226,8 @@ impl Features {
         6 <= self.format
     }
 
-    /// The state of a queue can have leases, rewinds and gaps, and the errors of its dead letters are
-    /// stored where erasures reach them.
+    /// A queue can have a filter, its state can have leases, postponed jobs, rewinds and gaps, and the
+    /// errors of its dead letters are stored where erasures reach them.
     pub const fn has_extended_queues(self) -> bool {
         6 <= self.format
     }
@@ -254,6 +254,16 @@ impl Features {
 
     /// A replica applies the events of any decided cut from its vote, and its vote can decide a cut.
     pub const fn has_deciding_votes(self) -> bool {
+        6 <= self.format
+    }
+
+    /// A value can be due later.
+    pub const fn has_due_values(self) -> bool {
+        6 <= self.format
+    }
+
+    /// A proposer tells a peer the value for which it has refused a transaction.
+    pub const fn has_found_values(self) -> bool {
         6 <= self.format
     }
 

@@ -17,7 +17,7 @@ use super::parameters::{Parameters, Target};
 use super::problem::Problem;
 use crate::access::{Principal, Right};
 use crate::json::bounded::{self, Element, Header, JsonText, List, NoText};
-use crate::json::{self, JsonBytes, JsonStamp, JsonTtl};
+use crate::json::{self, JsonBytes, JsonDue, JsonStamp, JsonTtl};
 use crate::listeners::local::acting_as;
 
 /// Longest body: as JSON, a byte may take six.
@@ -104,6 +104,7 @@ struct Event {
     #[serde(default)]
     headers: NoText<List<Header>>,
     ttl: Option<JsonTtl>,
+    due: Option<JsonDue>,
 }
 
 #[derive(Clone, Copy, Default, Deserialize)]
@@ -254,16 +255,20 @@ impl OfKey {
         if events.is_cut {
             return Err(too_many());
         }
-        for Event { action, payload, json, headers: NoText(headers), ttl } in events.elements {
+        for Event { action, payload, json, headers: NoText(headers), ttl, due } in events.elements {
             let payload = json.or(payload)?;
             append = match action {
-                Action::Put => append
-                    .event_with(payload.unwrap_or_default(), bounded::attributes(headers, ttl)),
-                Action::Delete if payload.is_none() && ttl.is_none() => {
-                    append.delete_with(bounded::attributes(headers, None))
+                Action::Put => append.event_with(
+                    payload.unwrap_or_default(),
+                    bounded::attributes(headers, ttl, due),
+                ),
+                Action::Delete if payload.is_none() && ttl.is_none() && due.is_none() => {
+                    append.delete_with(bounded::attributes(headers, None, None))
                 }
                 Action::Delete => {
-                    return Err(Problem::malformed("only a put has a payload or a ttl"));
+                    return Err(Problem::malformed(
+                        "only a put has a payload, a ttl or a due time",
+                    ));
                 }
             };
         }

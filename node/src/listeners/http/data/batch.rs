@@ -134,8 +134,10 @@ impl Batch<'_> {
             (OperationKind::Put, payload) => {
                 self.target.keyspace.put(key, payload.unwrap_or_default())
             }
-            (_, None) if operation.ttl.is_none() => self.target.keyspace.delete(key),
-            _ => return Err(Problem::malformed("only a put has a payload or a ttl")),
+            (_, None) if operation.ttl.is_none() && operation.due.is_none() => {
+                self.target.keyspace.delete(key)
+            }
+            _ => return Err(Problem::malformed("only a put has a payload, a ttl or a due time")),
         };
         let mut write = self.options.apply(write.attributes(attributes));
         if let Some(name) = &self.name {

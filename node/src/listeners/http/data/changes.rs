@@ -20,6 +20,7 @@ use tokio::time::timeout;
 use super::content;
 use super::delivery::{self, Delivery};
 use super::follower::{Follower, Format};
+use super::lookahead::Lookahead;
 use super::pace::Pace;
 use super::parameters::{Parameters, Target};
 use super::problem::Problem;
@@ -68,15 +69,11 @@ pub(super) async fn follow(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let (client, place) = target.data.client_for_stream().await?;
-    let mut start = query.take("from")?.unwrap_or(From::Start(Start::Earliest));
-    if let Some(id) = headers.get(LAST_EVENT_ID).filter(|id| !id.is_empty()) {
-        let cursor = id.to_str().ok().and_then(|text| text.parse().ok());
-        let wrong = || Problem::malformed("Last-Event-ID: expected the id of an event");
-        start = From::Cursor(cursor.ok_or_else(wrong)?);
-    }
+    let mut start = take_start(&mut query, &headers)?;
     let offset: Option<u64> = query.take("offset")?;
     let follows = query.take_flag("follow")?.unwrap_or(true);
     let marks = query.take_flag("marks")?.unwrap_or(false);
+    let with_previous = query.take_flag("previous")?.unwrap_or(false);
     let heartbeat = query.take_ms("heartbeat_ms", HEARTBEAT_MS)?;
     let wanted =
         filtered(client.keyspace(target.keyspace.name()).changes(), query)?.follow(follows);
@@ -108,6 +105,7 @@ pub(super) async fn follow(
     let (out, body) = delivery::channel();
     let delivery = Delivery { connection, shortage: target.data.0.turns.room.shortage.clone() };
     let follower = Follower {
+        ahead: Lookahead::new(with_previous.then(|| target.keyspace.clone())),
         target,
         rights,
         wanted,
@@ -135,6 +133,14 @@ pub(super) async fn follow(
         None => body,
     };
     Ok((headers, body).into_response())
+}
+
+fn take_start(query: &mut Parameters, headers: &HeaderMap) -> Result<From, Problem> {
+    let start = query.take("from")?.unwrap_or(From::Start(Start::Earliest));
+    let Some(id) = headers.get(LAST_EVENT_ID).filter(|id| !id.is_empty()) else { return Ok(start) };
+    let cursor = id.to_str().ok().and_then(|text| text.parse().ok());
+    let wrong = || Problem::malformed("Last-Event-ID: expected the id of an event");
+    cursor.map(From::Cursor).ok_or_else(wrong)
 }
 
 /// Fills each silence between two lines, whatever the follower waits for, so that its client can tell a frozen node.

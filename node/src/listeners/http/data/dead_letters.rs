@@ -18,11 +18,18 @@ use crate::json::bounded::{Element, List, NoText};
 use crate::queues::dead_letter_json;
 
 /// The letters of a page, unless the request says otherwise.
-const LIMIT_DEFAULT: u32 = 100;
+pub(super) const LIMIT_DEFAULT: u32 = 100;
 const BODY_SIZE_MAX: usize = 64 << 10;
 
-/// The partition and the offset of the last letter of a page, as text: `3-120`.
-struct Cursor((u32, u64));
+/// The partition and the offset of the last letter or job of a page, as text: `3-120`.
+pub(super) struct Cursor(pub(super) (u32, u64));
+
+impl std::fmt::Display for Cursor {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (partition, offset) = self.0;
+        write!(f, "{partition}-{offset}")
+    }
+}
 
 impl FromStr for Cursor {
     type Err = &'static str;
@@ -42,7 +49,7 @@ pub(super) async fn list(target: QueueTarget, mut query: Parameters) -> Result<R
     let _turn = target.data.0.pages.acquire().await.expect("never closed");
     let page = target.queue.dead_letters(after, limit).await.map_err(problem)?;
     let letters = page.letters.iter().map(|it| dead_letter_json(it).to_string()).collect();
-    let cursor = page.next.map(|(partition, offset)| format!("{partition}-{offset}"));
+    let cursor = page.next.map(|place| Cursor(place).to_string());
     target.data.page("letters", letters, cursor).await
 }
 

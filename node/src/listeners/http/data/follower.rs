@@ -14,13 +14,14 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 use starling_client::transport::BudgetShare;
 use starling_client::{
-    Bytes, ChangeStream, Changes, ChangesEvent, Checkpoint, ClientError, EventInfo, LogCursor,
-    Start, StreamItem,
+    Bytes, ChangeStream, Changes, ChangesEvent, Checkpoint, ClientError, LogCursor, Start,
+    StreamItem,
 };
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio::time::timeout;
 
 use super::delivery::Delivery;
+use super::lookahead::{Lookahead, Taken};
 use super::pace::{Pace, Pause, QUIET};
 use super::parameters::Target;
 use super::problem::Problem;
@@ -51,6 +52,7 @@ pub(super) struct Follower {
     /// What to subscribe to after a pause.
     pub(super) wanted: Changes,
     pub(super) cursor: Checkpoint,
+    pub(super) ahead: Lookahead,
     pub(super) pace: Pace,
     /// Whether it waits for new events, and for partitions that are lost.
     pub(super) follows: bool,
@@ -146,6 +148,7 @@ impl Follower {
 
     async fn relay(&mut self, mut changes: ChangeStream) -> Result<Infallible, Stop> {
         let (out, mut ends) = (self.out.clone(), None);
+        self.ahead.clear();
         loop {
             if self.pace.is_quiet() && self.is_up_to_date(&changes, &mut ends).await {
                 self.pace.rest();
@@ -197,6 +200,22 @@ impl Follower {
 
     /// Waits for an event, and adds those that have arrived with it.
     async fn fill(&mut self, changes: &mut ChangeStream, chunk: &mut Chunk) -> Result<(), Stop> {
+        if self.ahead.is_empty() {
+            self.wait(changes, chunk).await?;
+        }
+        // A large event is the last of its chunk, so no stream waits for room while it has some.
+        while chunk.text.len() < CHUNK_SIZE
+            && chunk.share.is_none()
+            && let Some(taken) =
+                self.ahead.next(changes).await.map_err(|error| Stop::Failed(error.into()))?
+        {
+            self.push(taken, chunk).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits for an event, or for something else that the client must be told.
+    async fn wait(&mut self, changes: &mut ChangeStream, chunk: &mut Chunk) -> Result<(), Stop> {
         // A page of a snapshot would be asked for again after every interruption.
         let is_in_log = self.cursor.cursor().snapshot.is_none();
         let may_rest = self.pace.has_turn() && is_in_log;
@@ -216,9 +235,7 @@ impl Follower {
             }
         };
         match next {
-            Ok(Ok(Some(StreamItem::Event(event)))) => {
-                self.push(event, (changes.checkpoint(), changes.info()), chunk).await?;
-            }
+            Ok(Ok(Some(StreamItem::Event(event)))) => self.ahead.add(event, changes),
             Ok(Ok(Some(StreamItem::CaughtUp))) if self.owes_caught_up => {
                 (self.cursor, self.owes_caught_up) = (changes.checkpoint(), false);
                 self.push_line(("caught-up", field("caught_up", true)), &mut chunk.text);
@@ -237,13 +254,6 @@ impl Follower {
                 self.cursor = changes.checkpoint();
                 chunk.text = self.format.cursor(&self.cursor);
             }
-        }
-        // A large event is the last of its chunk, so no stream waits for room while it has some.
-        while chunk.text.len() < CHUNK_SIZE
-            && chunk.share.is_none()
-            && let Some(event) = changes.ready()
-        {
-            self.push(event, (changes.checkpoint(), changes.info()), chunk).await?;
         }
         Ok(())
     }
@@ -264,14 +274,9 @@ impl Follower {
         self.has_told_cut_off = true;
     }
 
-    /// `cursor` is the place after the event.
-    async fn push(
-        &mut self,
-        event: ChangesEvent,
-        (cursor, info): (Checkpoint, EventInfo),
-        chunk: &mut Chunk,
-    ) -> Result<(), Pause> {
-        let size = text_size(&event);
+    async fn push(&mut self, taken: Taken, chunk: &mut Chunk) -> Result<(), Pause> {
+        let size = taken.text_size();
+        let Taken { event, cursor, info, previous } = taken;
         if CHUNK_SIZE <= size {
             chunk.share = Some(self.pace.room(size).await?);
             chunk.text.reserve(size);
@@ -280,6 +285,7 @@ impl Follower {
         let (name, mut json) = fields(&event);
         if matches!(event, ChangesEvent::Change(_)) {
             json.extend(json::info(info));
+            json.extend(previous.map(|value| ("previous".to_owned(), json::previous(&value))));
         }
         self.push_line((name, json), &mut chunk.text);
         Ok(())
@@ -316,18 +322,6 @@ impl Format {
         serde_json::to_writer(&mut *out, json).expect("it is plain data");
         out.extend(after.as_bytes());
     }
-}
-
-/// About how many bytes an event takes as JSON.
-fn text_size(event: &ChangesEvent) -> usize {
-    let (key, version) = match event {
-        ChangesEvent::Change(change) => (&change.key, &change.version),
-        ChangesEvent::Snapshot(row) => (&row.key, &row.version),
-        _ => return 0,
-    };
-    let size = key.len() + version.attributes.encoded_len() + version.payload.len();
-    // In base64, bytes are a third longer.
-    size + size / 3
 }
 
 /// The name of an event, and its fields but for the cursor.

@@ -92,7 +92,7 @@ pub(super) fn of_write(headers: &HeaderMap) -> Result<Attributes, Problem> {
             ))
         };
         let NoText(list) = serde_json::from_slice(line.as_bytes()).map_err(wrong)?;
-        attributes.headers.extend(bounded::attributes(list, None).headers);
+        attributes.headers.extend(bounded::attributes(list, None, None).headers);
     }
     if let Some(line) = headers.get(PRODUCED) {
         let wrong = |error| Problem::malformed(format!("Starling-Produced: {error}"));

@@ -16,6 +16,7 @@ use super::problem::Problem;
 use crate::access::Right;
 use crate::json::bounded::NoText;
 use crate::json::fields::{self, Selection};
+use crate::json::selections::Where;
 
 const BODY_BYTES_MAX: usize = 4 << 10;
 
@@ -103,9 +104,18 @@ pub(super) async fn query(target: Target, mut query: Parameters) -> Result<Respo
     if let Some(limit) = query.take("limit")? {
         wanted = wanted.page_size(limit);
     }
+    if let Some(Where(conditions)) = query.take("where")? {
+        wanted = wanted.matching(conditions);
+    }
+    let only_counts = query.take_flag("count")?.unwrap_or(false);
     query.end()?;
     let _turn = target.data.0.queries.acquire().await.expect("never closed");
     let mut pages = wanted.clone().pages();
+    if only_counts {
+        let count = pages.count_next().await?.unwrap_or(0);
+        let cursor = pages.cursor().map(|cursor| cursor.to_string());
+        return target.data.json(json!({ "count": count, "cursor": cursor }));
+    }
     let rows = texts(pages.next_with_info().await?.unwrap_or_default().iter().map(row));
     if is_first_page
         && rows.is_empty()

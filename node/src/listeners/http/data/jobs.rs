@@ -64,6 +64,7 @@ pub(super) async fn receive(
     let max = take_count(&mut query, "max")?.unwrap_or(1);
     let wait = query.take_ms("wait_ms", WAIT_MS)?.unwrap_or_default();
     let creates = query.take_flag("create")?.unwrap_or(false);
+    let with_previous = query.take_flag("previous")?.unwrap_or(false);
     query.end()?;
     let permit = connection.waits.try_acquire().ok();
     let wait = if permit.is_some() { wait } else { wait.min(CROWDED_WAIT) };
@@ -79,9 +80,18 @@ pub(super) async fn receive(
     let mut undelivered = Undelivered { queue: target.queue.clone(), receipts };
     // The user may have lost the right during the wait. So the node releases the jobs itself.
     target.check(Right::Read)?;
-    let body = json!({ "jobs": jobs.iter().map(job_json).collect::<Value>() }).to_string();
-    let body = target.data.0.room.hold_value(body.into()).await?;
-    undelivered.receipts.clear();
+    let mut shown: Vec<Value> = jobs.iter().map(job_json).collect();
+    if with_previous {
+        // Large previous values leave room for only the first jobs. The others are released.
+        let values = target.queue.previous_values(&jobs).await.map_err(problem)?;
+        shown.truncate(values.len());
+        for (job, value) in shown.iter_mut().zip(&values) {
+            job["previous"] = crate::json::previous(value);
+        }
+    }
+    let delivered = shown.len();
+    let body = target.data.0.room.hold_value(json!({ "jobs": shown }).to_string().into()).await?;
+    undelivered.receipts.drain(..delivered);
     Ok(json_response(body))
 }
 
@@ -148,6 +158,7 @@ enum VerdictKind {
     GiveUp,
     Extend,
     Release,
+    Postpone,
 }
 
 #[derive(Deserialize)]
@@ -181,9 +192,10 @@ impl JsonVerdict {
             (VerdictKind::GiveUp, None, error, None) => Verdict::GiveUp { error: text(error) },
             (VerdictKind::Extend, None, None, _) => Verdict::Extend { lease_ms },
             (VerdictKind::Release, None, None, None) => Verdict::Release,
+            (VerdictKind::Postpone, Some(delay_ms), None, None) => Verdict::Postpone { delay_ms },
             _ => {
                 return Err(Problem::malformed(
-                    "delay_ms is only for retry, error for retry and give_up, and lease_ms for extend",
+                    "postpone needs delay_ms, which is otherwise only for retry; error is for retry and give_up, and lease_ms for extend",
                 ));
             }
         };

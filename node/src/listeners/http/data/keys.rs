@@ -6,10 +6,10 @@ use axum::body::{Body, HttpBody};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use starling_client::{
-    Action, Bytes, Cursor, Durability, EventInfo, IfDiffers, Level, Receipt, RequestId, Row, Stamp,
-    Version, Write,
+    Action, Bytes, Cursor, Durability, EventInfo, IfDiffers, Level, Receipt, RequestId, Row,
+    ScanPages, Stamp, Version, Write,
 };
 
 use super::conditions::Conditions;
@@ -18,7 +18,8 @@ use super::parameters::{Parameters, Target};
 use super::problem::Problem;
 use super::{headers, json_response};
 use crate::io::time::utc;
-use crate::json;
+use crate::json::selections::Where;
+use crate::json::{self, JsonDue};
 use crate::when::When;
 
 pub(super) fn etag(stamp: Stamp) -> HeaderValue {
@@ -158,12 +159,16 @@ impl Writing {
 
 pub(super) async fn put(
     target: Target,
-    query: Parameters,
+    mut query: Parameters,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
+    let due = query.take("due")?;
     let writing = Writing::of(target, query, &headers, Action::Put)?;
-    let attributes = headers::of_put(&headers)?;
+    let mut attributes = headers::of_put(&headers)?;
+    if let Some(JsonDue(due)) = due {
+        due.set(&mut attributes);
+    }
     let data = &writing.target.data;
     let declared = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
     if (super::room::SMALL + 1..=data.handle().limits().payload_size_max).contains(&declared) {
@@ -278,13 +283,21 @@ async fn list(target: Target, mut query: Parameters) -> Result<Response, Problem
     if let Some(level) = query.take("level")? {
         scan = scan.level(level);
     }
+    if let Some(Where(conditions)) = query.take("where")? {
+        scan = scan.matching(conditions);
+    }
+    let only_counts = query.take_flag("count")?.unwrap_or(false);
     query.end()?;
     let _turn = target.data.0.pages.acquire().await.expect("never closed");
     let mut pages = scan.pages();
-    let rows = pages.next_with_info().await?.unwrap_or_default();
-    let cursor = pages.cursor().map(|cursor| ListCursor(cursor.clone(), at).to_string());
-    let rows = texts(rows.iter().map(row));
-    target.data.page("keys", rows, cursor).await
+    let cursor_of =
+        |pages: &ScanPages| pages.cursor().map(|cursor| ListCursor(cursor.clone(), at).to_string());
+    if only_counts {
+        let count = pages.count_next().await?.unwrap_or(0);
+        return target.data.json(json!({ "count": count, "cursor": cursor_of(&pages) }));
+    }
+    let rows = texts(pages.next_with_info().await?.unwrap_or_default().iter().map(row));
+    target.data.page("keys", rows, cursor_of(&pages)).await
 }
 
 /// As a whole tree, rows with many headers would take 70 times their size.

@@ -14,6 +14,7 @@ mod append;
 mod batch;
 mod catalog;
 mod changes;
+mod clock;
 mod cluster;
 mod conditions;
 mod content;
@@ -32,8 +33,10 @@ mod jobs;
 mod keys;
 mod keyspaces;
 mod limits;
+mod lookahead;
 mod members;
 mod nodes;
+mod open_jobs;
 mod operations;
 mod pace;
 mod parameters;
@@ -214,10 +217,8 @@ fn json_response(body: Bytes) -> Response {
     ([(header::CONTENT_TYPE, "application/json")], axum::body::Body::from(body)).into_response()
 }
 
-pub(super) fn routes(data: Data) -> Router {
-    let openapi = async || ([(header::CONTENT_TYPE, "application/json")], OPENAPI);
-    let key = get(keys::get).put(keys::put).patch(update::run).delete(keys::delete);
-    let keys = get(keys::list_or_get).put(keys::put).patch(update::run).delete(keys::delete);
+/// The routes of the changes that have no request ids, unlike writes of data.
+fn administration() -> Router<Data> {
     let keyspace = get(keyspaces::show).put(keyspaces::set).delete(keyspaces::drop);
     let index = get(indexes::show).put(indexes::create).delete(indexes::drop);
     let queue = get(queues::show).put(queues::set).delete(queues::drop);
@@ -233,11 +234,19 @@ pub(super) fn routes(data: Data) -> Router {
         .route("/v1/keyspaces/{keyspace}/queues/{queue}/rewind", post(queues::rewind))
         .route("/v1/keyspaces/{keyspace}/queues/{queue}/dead/retry", post(dead_letters::retry))
         .route("/v1/keyspaces/{keyspace}/queues/{queue}/dead/drop", post(dead_letters::drop))
+        .route("/v1/keyspaces/{keyspace}/queues/{queue}/jobs/run", post(open_jobs::run))
+        .route("/v1/keyspaces/{keyspace}/queues/{queue}/jobs/give-up", post(open_jobs::give_up))
         .route("/v1/groups/{group}", get(groups::show).delete(groups::delete))
         .route("/v1/groups/{group}/reset", post(groups::reset))
         .route("/v1/ring/changes", post(ring::change))
         .route("/v1/ring/throttle", put(ring::throttle))
-        // Only for the routes above: writes of data have request ids.
+}
+
+pub(super) fn routes(data: Data) -> Router {
+    let openapi = async || ([(header::CONTENT_TYPE, "application/json")], OPENAPI);
+    let key = get(keys::get).put(keys::put).patch(update::run).delete(keys::delete);
+    let keys = get(keys::list_or_get).put(keys::put).patch(update::run).delete(keys::delete);
+    administration()
         .route_layer(from_fn_with_state(data.clone(), receipts::once))
         .route("/v1/openapi.json", get(openapi))
         .route("/v1/hello", get(hello))
@@ -257,6 +266,7 @@ pub(super) fn routes(data: Data) -> Router {
         .route("/v1/keyspaces/{keyspace}/queues/{queue}/receive", post(jobs::receive))
         .route("/v1/keyspaces/{keyspace}/queues/{queue}/settle", post(jobs::settle))
         .route("/v1/keyspaces/{keyspace}/queues/{queue}/dead", get(dead_letters::list))
+        .route("/v1/keyspaces/{keyspace}/queues/{queue}/jobs", get(open_jobs::list))
         .route("/v1/transaction", post(transaction::run))
         .route("/v1/queues", get(queues::list_all))
         .route("/v1/erasures", get(erasing::status))
@@ -270,6 +280,7 @@ pub(super) fn routes(data: Data) -> Router {
         .route("/v1/catalog", get(catalog::list))
         .route("/v1/nodes", get(nodes::list))
         .route("/v1/status", get(cluster::status))
+        .route("/v1/clock", get(clock::show).put(clock::set))
         .route("/v1/load", get(cluster::load))
         .route("/v1/hot", get(cluster::hot))
         .route("/v1/ring", get(ring::show))

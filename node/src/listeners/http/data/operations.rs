@@ -6,7 +6,7 @@ use starling_client::{Attributes, Bytes};
 
 use super::problem::Problem;
 use crate::json::bounded::{Element, HEADERS_MAX, Header, JsonText, List, NoText, attributes};
-use crate::json::{JsonBytes, JsonStamp, JsonTtl};
+use crate::json::{JsonBytes, JsonDue, JsonStamp, JsonTtl};
 
 /// Most operations.
 const OPERATIONS_MAX: usize = 1000;
@@ -28,6 +28,7 @@ pub(super) struct Operation {
     #[serde(default)]
     headers: NoText<List<Header>>,
     pub(super) ttl: Option<JsonTtl>,
+    pub(super) due: Option<JsonDue>,
     /// Write only if the key has no value.
     #[serde(default)]
     pub(super) if_absent: NoText<bool>,
@@ -58,7 +59,7 @@ impl JsonText {
 
 impl Operation {
     pub(super) fn take_attributes(&mut self) -> Attributes {
-        attributes(std::mem::take(&mut self.headers.0), self.ttl)
+        attributes(std::mem::take(&mut self.headers.0), self.ttl, self.due)
     }
 }
 

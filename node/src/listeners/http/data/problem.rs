@@ -38,7 +38,16 @@ pub(super) struct Problem {
     /// How many keys an erasure has erased before it failed.
     erased: u32,
     /// The step that has refused a transaction.
-    step: Option<u8>,
+    step: Option<Box<StepDetails>>,
+}
+
+/// What a client is told about the step that has refused its transaction.
+#[derive(Clone, Debug)]
+pub(super) struct StepDetails {
+    pub(super) place: usize,
+    pub(super) name: Option<String>,
+    /// The value that the step has found, as JSON.
+    pub(super) found: Option<serde_json::Value>,
 }
 
 impl Problem {
@@ -75,8 +84,8 @@ impl Problem {
     }
 
     /// With the step that has refused a transaction, and that step's key.
-    pub(super) fn in_step(self, step: usize, key: &[u8]) -> Self {
-        Self { step: u8::try_from(step).ok(), key: Some(key.into()), ..self }
+    pub(super) fn in_step(self, step: StepDetails, key: &[u8]) -> Self {
+        Self { step: Some(Box::new(step)), key: Some(key.into()), ..self }
     }
 
     /// With a more specific code.
@@ -140,8 +149,14 @@ impl Problem {
             "code": self.code,
             "detail": self.detail,
         });
-        if let Some(step) = self.step {
-            json["step"] = step.into();
+        if let Some(StepDetails { place, name, found }) = self.step.as_deref() {
+            json["step"] = (*place).into();
+            if let Some(name) = name {
+                json["name"] = name.as_str().into();
+            }
+            if let Some(found) = found {
+                json["found"] = found.clone();
+            }
         }
         if let Some(key) = &self.key {
             json["key"] = crate::json::bytes(key);

@@ -1,4 +1,5 @@
-//! Work queues and their settings. `jobs.rs` serves their workers, and `dead_letters.rs` the rest.
+//! Work queues and their settings. `jobs.rs` serves their workers, and `open_jobs.rs` and
+//! `dead_letters.rs` show single jobs.
 //!
 //! Logs are read with the node's rights (`local.rs`), so [`QueueTarget`] checks those of the user.
 
@@ -12,7 +13,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use starling_client::{ClientError, ErrorCode, Queue, QueueSetting};
+use starling_client::{ClientError, ErrorCode, JobFilter, Queue, QueueSetting};
 
 use super::conditions::Conditions;
 use super::parameters::{Parameters, Target, segment};
@@ -20,11 +21,12 @@ use super::problem::Problem;
 use super::{Data, content};
 use crate::access::{Need, Right};
 use crate::json::bounded::NoText;
+use crate::json::selections::WantedFilter;
 use crate::queues::{info_json, settings_json};
 use crate::when::When;
 
-/// Longest settings, in bytes.
-const SETTINGS_SIZE_MAX: usize = 4 << 10;
+/// Longest settings with their filter, in bytes.
+const SETTINGS_SIZE_MAX: usize = 32 << 10;
 
 /// The queue in the path: `/v1/keyspaces/{keyspace}/queues/{queue}`. A client that may not work on
 /// it is refused before its body is read.
@@ -139,11 +141,12 @@ struct NewSettings {
     retry_for_ms: Option<NoText<u64>>,
     unfinished_max: Option<NoText<u32>>,
     paused: Option<NoText<bool>>,
+    filter: Option<NoText<WantedFilter>>,
 }
 
-fn parse_settings(body: &[u8]) -> Result<Vec<QueueSetting>, Problem> {
+fn parse_settings(body: &[u8]) -> Result<(Vec<QueueSetting>, Option<JobFilter>), Problem> {
     if body.is_empty() {
-        return Ok(Vec::new());
+        return Ok((Vec::new(), None));
     }
     let NoText(named): NoText<NewSettings> = serde_json::from_slice(body)
         .map_err(|error| Problem::malformed(format!("expected settings: {error}")))?;
@@ -158,7 +161,8 @@ fn parse_settings(body: &[u8]) -> Result<Vec<QueueSetting>, Problem> {
         named.paused.map(|it| QueueSetting::Paused(it.0)),
         named.retry_for_ms.map(|ms| QueueSetting::RetryForMs(ms.0)),
     ];
-    Ok(settings.into_iter().flatten().collect())
+    let filter = named.filter.map(|NoText(filter)| filter.into_filter()).transpose();
+    Ok((settings.into_iter().flatten().collect(), filter.map_err(Problem::malformed)?))
 }
 
 /// Limits a PUT to one of the two things that it can do.
@@ -190,10 +194,14 @@ pub(super) async fn set(
     let mode: Option<Mode> = query.take("mode")?;
     query.end()?;
     check_headers(&headers)?;
-    let named = parse_settings(&target.data.0.room.read(body, SETTINGS_SIZE_MAX).await?)?;
+    let (named, filter) = parse_settings(&target.data.0.room.read(body, SETTINGS_SIZE_MAX).await?)?;
+    if filter.is_some() && mode == Some(Mode::Alter) {
+        return Err(Problem::malformed("the filter of a queue cannot change"));
+    }
+    let queue = filter.map_or_else(|| target.queue.clone(), |filter| target.queue.filtered(filter));
     // Creating comes first, because it takes fewer rights.
     if mode != Some(Mode::Alter) {
-        match target.queue.create(&named).await {
+        match queue.create(&named).await {
             Err(error) if mode.is_none() && has_other_settings(&error) => {}
             created => return target.data.json(settings_json(&created.map_err(problem)?)),
         }
@@ -261,8 +269,8 @@ mod tests {
             QueueSetting::Attempts(9),
         ]);
         let shown = settings_json(&settings).to_string();
-        assert_eq!(parse_settings(shown.as_bytes()).unwrap(), settings.to_list());
-        assert!(parse_settings(b"").unwrap().is_empty());
+        assert_eq!(parse_settings(shown.as_bytes()).unwrap(), (settings.to_list(), None));
+        assert!(parse_settings(b"").unwrap().0.is_empty());
         for wrong in [r#"{"lease":1}"#, r#"{"attempts":-1}"#, r#"{"paused":"yes"}"#, "[]"] {
             assert!(parse_settings(wrong.as_bytes()).is_err(), "{wrong}");
         }

@@ -9,7 +9,7 @@ use starling_client::{RefusalReason, RefusedStep, TransactionError};
 use super::conditions::Conditions;
 use super::idempotency::IdempotencyKey;
 use super::parameters::Parameters;
-use super::problem::Problem;
+use super::problem::{Problem, StepDetails};
 use super::{Data, content, json_response};
 use crate::access::{Need, Right};
 use crate::json::transactions::{self, Parsed, TEXT_SIZE_MAX};
@@ -48,7 +48,7 @@ pub(super) async fn run(
     };
     let is_format_6 = data.handle().snapshot().features().has_lock_holders();
     let request = ids.map(|(id, label)| if is_format_6 { id } else { label });
-    let transacted = outcome.map_err(|error| problem(error).of_request(request))?;
+    let transacted = outcome.map_err(|error| problem(&data, error).of_request(request))?;
     drop(body);
     let answer = transactions::transacted(&transacted, &keys).to_string();
     let held = data.0.room.hold_value(answer.into()).await;
@@ -62,11 +62,11 @@ fn is_from_old_node(error: &TransactionError) -> bool {
     error.wire().is_some_and(|it| it.message.contains(starling_wire::NODE_TOO_OLD))
 }
 
-fn problem(error: TransactionError) -> Problem {
+fn problem(data: &Data, error: TransactionError) -> Problem {
     let TransactionError::Refused(refused) = error else {
         return starling_client::ClientError::from(error).into();
     };
-    let RefusedStep { step, key, reason, .. } = &*refused;
+    let RefusedStep { step, keyspace, key, reason, name, found, .. } = &*refused;
     let detail = refused.to_string();
     let problem = match reason {
         RefusalReason::Rejected(it) => {
@@ -75,5 +75,8 @@ fn problem(error: TransactionError) -> Problem {
         RefusalReason::Conflict { newest } => Problem::conflict(detail).newest(*newest),
         _ => Problem::conflict(detail),
     };
-    problem.in_step(*step, key)
+    // Another node may have answered, which does not know the user.
+    let found = found.as_ref().filter(|_| data.may_read(keyspace));
+    let found = found.map(|version| crate::json::version(version).into());
+    problem.in_step(StepDetails { place: *step, name: name.clone(), found }, key)
 }

@@ -15,7 +15,7 @@ use super::problem::Problem;
 use super::{content, json_response};
 use crate::access::Right;
 use crate::json::bounded::NoText;
-use crate::json::fields::{Amount, with_ttl};
+use crate::json::fields::{Amount, with_due, with_ttl};
 use crate::json::updates::Changes;
 
 pub(super) async fn run(
@@ -27,7 +27,7 @@ pub(super) async fn run(
     target.check(Right::Write)?;
     target.find_key(&mut query)?;
     content::check_plain(&headers)?;
-    let mut update = with_headers(&target, &headers)?;
+    let mut update = with_due(with_headers(&target, &headers)?, query.take("due")?);
     let room = &target.data.0.room;
     // It holds the room for the patch until the answer.
     let body = room.read(body, APPEND_BYTES_MAX).await?;

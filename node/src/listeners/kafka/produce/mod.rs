@@ -47,8 +47,8 @@ const WAIT_MS_MAX: u64 = 60_000;
 const UNKNOWN: i64 = -1;
 
 /// What producers are told with [`Code::InvalidRecord`].
-const INVALID_RECORD: &str = "a record is malformed, lacks a valid key, or has a header starling.ttl that is \
-    not like 30m or forever, or that needs data format 3";
+const INVALID_RECORD: &str = "a record is malformed, lacks a valid key, has a header starling.due in a \
+    topic, or has a header starling.ttl that is not like 30m or forever, or that needs data format 3";
 
 /// Writes records, unless there is a `refusal` for all. Requests may be carried out at the same time.
 /// `None` if the client does not want an answer.

@@ -76,7 +76,10 @@ impl Rules {
             count += 1;
             // Topics and times to live come with the same data format.
             super::check_ttl(record, true)?;
-            if self.needs_keys && record.key.is_none() {
+            // A topic has no due values, and its queues would hand out such a record at once.
+            let is_due = !headers::has_copied(record)
+                && record.headers().any(|(name, _)| name == starling_event::DUE_HEADER);
+            if is_due || (self.needs_keys && record.key.is_none()) {
                 Err(Code::InvalidRecord)
             } else if self.payload_size_max < record.value.map_or(0, <[u8]>::len) {
                 Err(Code::MessageTooLarge)

@@ -5,7 +5,7 @@ use starling_wire::QueueGaps;
 use starling_wire::codec::bincode::{BorrowDecode, Encode};
 use starling_wire::codec::{self, List, WireStamp};
 
-use super::lease::StoredLease;
+use super::lease::{LeaseId, StoredLease};
 use super::ranges::Ranges;
 use super::state::{Counts, Dying, Failed, Leaving, LogMark, Reopenings, State};
 use crate::consumers::queues::records;
@@ -48,6 +48,7 @@ enum Extension {
     Mark(LogMark),
     Gaps(QueueGaps),
     Reopenings(Reopenings),
+    Postponed(List<(u64, LeaseId)>),
 }
 
 fn list_of<'a, T: Clone + 'a>(map: impl IntoIterator<Item = (&'a u64, &'a T)>) -> List<(u64, T)> {
@@ -82,6 +83,7 @@ impl State {
             (self.mark.end == 0, Extension::Mark(self.mark)),
             (self.gaps == QueueGaps::default(), Extension::Gaps(self.gaps)),
             (self.reopenings == Reopenings::default(), Extension::Reopenings(self.reopenings)),
+            (self.postponed.is_empty(), Extension::Postponed(list_of(&self.postponed))),
         ];
         all.into_iter().filter(|(is_empty, _)| !is_empty).map(|(_, extension)| extension).collect()
     }
@@ -112,6 +114,7 @@ impl State {
                 Extension::Mark(mark) => state.mark = mark,
                 Extension::Gaps(gaps) => state.gaps = gaps,
                 Extension::Reopenings(reopenings) => state.reopenings = reopenings,
+                Extension::Postponed(leases) => state.postponed.extend(leases.0),
             }
         }
         Some((state, layout))

@@ -1,7 +1,8 @@
 //! [`Partition`]: one partition of one queue, at the node that serves it.
 //!
 //! It does no I/O: its owner reads the log and the stored state for it, and writes that state.
-//! `workers.rs` has the methods for leases and verdicts.
+//! `workers.rs` has the methods for leases and verdicts, `operators.rs` those for single jobs, and
+//! `progress.rs` those for the backlog.
 //!
 //! Terms:
 //!
@@ -26,6 +27,8 @@
 
 mod encoding;
 mod lease;
+mod operators;
+mod progress;
 mod ranges;
 mod state;
 #[cfg(test)]
@@ -38,21 +41,26 @@ use std::ops::Range;
 
 use starling_event::Marks;
 use starling_mutation::{self as mutation, Mutation};
-use starling_storage::{Audience, EventCount, Logged};
+use starling_storage::{Audience, Logged};
 use starling_wire::codec::{Blob, Text};
-use starling_wire::{LogEvent, QueueProgress, QueueSettings, Version};
+use starling_wire::{LogEvent, QueueSettings, Version};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::clock::instant::{Instant, Times};
 use crate::requests::reads::answer::version_of;
 pub(super) use encoding::Layout;
 pub(super) use lease::{Attempt, LeaseId};
+use operators::LastErrors;
+pub(super) use progress::Look;
 pub(super) use ranges::Ranges;
 pub(super) use state::{LogMark, Reopening, State, Step, shortened};
 use window::{Stage, Window};
 
 /// Once the cached events take this many bytes, they are dropped before more are added.
 const EVENT_BYTES_MAX: usize = 1 << 20;
+/// The most jobs in the window, including those that wait for a long time. The state has an entry for
+/// each of those, and must fit into one write.
+const JOBS_MAX: usize = 16_000;
 /// No new jobs are read from the log while this many batches of steps wait to be stored.
 const STEPS_MAX: usize = 20_000;
 
@@ -80,6 +88,8 @@ pub(super) struct Page {
     /// others had none.
     pub(super) lost_before: u64,
     pub(super) events: Vec<Logged>,
+    /// The offsets of the events that are due later, or that the queue's filter does not select.
+    pub(super) unselected: BTreeSet<u64>,
     pub(super) end: u64,
 }
 
@@ -98,9 +108,13 @@ pub(super) struct Partition {
     layout: Layout,
     stored: State,
     window: Window,
-    /// Where reading the log continues. Each earlier offset is finished, in the window, or covered
-    /// by a queued step.
+    /// Where reading the log continues. Each earlier offset is finished, in the window, in `passed`,
+    /// or covered by a queued step.
     scanned: u64,
+    /// The offsets of the events that were not selected, since `passed_since`. They are finished with
+    /// the next write of the state, but do not cause a write of their own for a second.
+    passed: Ranges,
+    passed_since: Option<Instant>,
     /// The end of the log; `None` until it is known.
     end: Option<u64>,
     /// A cache of the events of unfinished jobs, by offset. `event_bytes` is its size.
@@ -115,6 +129,7 @@ pub(super) struct Partition {
     /// The error messages of failed attempts, by offset. Each is kept until the job's retry is
     /// stored, or until the message is stored for the job's dead letter.
     errors: BTreeMap<u64, Text>,
+    last_errors: LastErrors,
     /// How far this node has read the log. The next write of the state includes this mark.
     mark: LogMark,
     batches: Vec<Batch>,
@@ -166,6 +181,8 @@ impl Partition {
             self.scanned = 0;
             self.window = Window::default();
             self.early_leases.clear();
+            (self.passed, self.passed_since) = Default::default();
+            self.last_errors = LastErrors::default();
             self.mark = LogMark::default();
             self.end = None;
             self.forget_events();
@@ -182,6 +199,7 @@ impl Partition {
         for offset in self.window.follow(&self.stored, &settling, now) {
             self.event_bytes -= self.events.remove(&offset).as_ref().map_or(0, size_of);
         }
+        self.last_errors.follow(&self.stored);
         let dying = &self.stored.dying;
         self.errors.retain(|offset, _| dying.contains_key(offset) || settling.contains(*offset));
     }
@@ -225,7 +243,7 @@ impl Partition {
     }
 
     fn is_full(&self, settings: &QueueSettings) -> bool {
-        settings.unfinished_max as usize <= self.window.len()
+        settings.unfinished_max as usize <= self.window.active() || JOBS_MAX <= self.window.len()
     }
 
     fn skip_known(&mut self) {
@@ -238,7 +256,7 @@ impl Partition {
     /// Handles a page of the log: adds its jobs to the window while there is room, and caches their
     /// events.
     pub(super) fn handle_page(&mut self, page: Page, settings: &QueueSettings, now: Times) {
-        let Page { from, first, lost_before, events, end } = page;
+        let Page { from, first, lost_before, events, unselected, end } = page;
         self.handle_grew(Some(end));
         self.pass_without_jobs(from..first, lost_before);
         if EVENT_BYTES_MAX <= self.event_bytes {
@@ -259,6 +277,12 @@ impl Partition {
                 self.push(Step::Skip(offsets));
                 continue;
             }
+            if is_next && self.is_passed_over(logged.offset, &unselected) {
+                self.scanned = offsets.end;
+                self.passed.insert(offsets);
+                self.passed_since.get_or_insert(now.mono);
+                continue;
+            }
             if is_next && !self.is_full(settings) {
                 let key = (!settings.is_unordered).then(|| xxh3_64(&event.key));
                 self.add(logged.offset, key, now);
@@ -275,6 +299,26 @@ impl Partition {
                     marks: marks.into(),
                 });
             }
+        }
+    }
+
+    /// Whether an event is no job because it was not selected. An event that has become a job stays
+    /// one, even if an erasure has since removed the value for which it was selected.
+    fn is_passed_over(&self, offset: u64, unselected: &BTreeSet<u64>) -> bool {
+        unselected.contains(&offset)
+            && !self.window.contains(offset)
+            && !self.stored.is_open_job(offset)
+    }
+
+    /// Queues the steps that finish the offsets in `passed`.
+    fn store_passed(&mut self) {
+        if self.passed_since.take().is_some() {
+            let steps = std::mem::take(&mut self.passed).into_ranges().map(Step::Skip).collect();
+            self.batches.push(Batch {
+                ticket: None,
+                steps,
+                reopenings: self.stored.reopenings.count,
+            });
         }
     }
 
@@ -387,13 +431,20 @@ impl Partition {
     }
 
     /// Drops the cached events. They are read again when they are needed.
-    pub(super) fn forget_events(&mut self) {
+    fn forget_events(&mut self) {
         self.events.clear();
         self.event_bytes = 0;
     }
 
-    pub(super) fn event_bytes(&self) -> usize {
-        self.event_bytes
+    /// Drops the cached events, and the errors that may quote them.
+    pub(super) fn forget_values(&mut self) {
+        self.forget_events();
+        self.last_errors = LastErrors::default();
+    }
+
+    /// About how many bytes [`Self::forget_values`] would free.
+    pub(super) fn value_bytes(&self) -> usize {
+        self.event_bytes + self.last_errors.bytes()
     }
 
     /// The event at an offset, if it is in memory.
@@ -458,6 +509,7 @@ impl Partition {
         if self.writing.is_some() || self.batches.is_empty() || !may_write {
             return None;
         }
+        self.store_passed();
         let mut next = self.stored.clone();
         let mut outcomes = Vec::with_capacity(self.batches.len());
         for Batch { steps, reopenings, .. } in &self.batches {
@@ -511,62 +563,9 @@ impl Partition {
 
     /// Whether the partition can be dropped from memory without losing a queued step or a lease.
     pub(super) fn is_idle(&self) -> bool {
-        self.batches.is_empty() && self.window.leases().next().is_none()
-    }
-
-    /// The first unfinished offset: that of the oldest unfinished job, or else the one at which the
-    /// next job may appear.
-    pub(super) fn oldest(&self) -> u64 {
-        self.stored.finished.next_absent(0)
-    }
-
-    /// The offsets whose jobs storage has to count for [`Self::progress`]: the first run of
-    /// unfinished offsets, and all offsets that may not have been read.
-    pub(super) fn ranges_to_count(&self) -> [Range<u64>; 2] {
-        let finished = &self.stored.finished;
-        let oldest = self.oldest();
-        let unread = finished.end().max(self.window.end());
-        [oldest..finished.next_present(oldest).unwrap_or(u64::MAX), unread..u64::MAX]
-    }
-
-    /// Handles storage's count for the first run of unfinished offsets, which begins at `from`, and
-    /// finishes the offsets before the first job.
-    ///
-    /// This lets a queue without workers advance past transaction locks at the end of its log.
-    pub(super) fn handle_oldest(&mut self, from: u64, count: EventCount) {
-        self.handle_grew(Some(count.end));
-        self.pass_without_jobs(from..count.next, from + count.lost);
-    }
-
-    /// The queue's progress in this partition. The caller fills in the partition's number and the
-    /// time of the oldest job.
-    ///
-    /// `unread` is storage's count for the offsets that may not have been read yet. Each unfinished
-    /// offset before those is a job.
-    pub(super) fn progress(
-        &self,
-        settings: &QueueSettings,
-        unread: EventCount,
-        now: Times,
-    ) -> QueueProgress {
-        let State { finished, failed, counts, .. } = &self.stored;
-        let unfinished_before = |end| end - finished.count_before(end);
-        let end = unread.end.max(self.oldest());
-        let backlog = unfinished_before(unread.first.min(end)) + unread.events;
-        QueueProgress {
-            partition: 0,
-            offset: self.oldest(),
-            end,
-            // Cap the backlog, because workers may have finished jobs since storage counted them.
-            backlog: backlog.min(unfinished_before(end)),
-            leased: self.leased(now.cluster_ms).len() as u64,
-            retrying: failed.len() as u64,
-            dead: counts.dead,
-            failures: counts.failures,
-            lost: counts.lost,
-            oldest_ms: None,
-            is_full: self.is_full(settings) && self.ready() == 0,
-        }
+        self.batches.is_empty()
+            && self.passed_since.is_none()
+            && self.window.leases().next().is_none()
     }
 }
 

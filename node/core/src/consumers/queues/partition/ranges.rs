@@ -37,6 +37,10 @@ impl Ranges {
         if self.contains(offset) { Some(offset) } else { next_start() }
     }
 
+    pub(crate) fn into_ranges(self) -> impl Iterator<Item = Range<u64>> {
+        self.ends.into_iter().map(|(start, end)| start..end)
+    }
+
     /// The offset after the last one in the set.
     pub(crate) fn end(&self) -> u64 {
         self.ends.last_key_value().map_or(0, |(_, end)| *end)

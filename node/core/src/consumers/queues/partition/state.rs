@@ -32,7 +32,7 @@ use starling_wire::codec::{Text, WireStamp};
 use starling_wire::{JOB_ERROR_SIZE_MAX, QueueGaps, QueueSettings};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::lease::{Attempt, StoredLease};
+use super::lease::{Attempt, LeaseId, StoredLease};
 use super::ranges::Ranges;
 use crate::peer::EventName;
 
@@ -66,7 +66,7 @@ pub(crate) struct State {
     /// The offsets that need no more work: their jobs are done, dead letters or lost, or they never
     /// had jobs.
     pub(crate) finished: Ranges,
-    /// The jobs that have failed and will get another attempt, by offset.
+    /// The jobs that have failed or were postponed, and will be handed out again, by offset.
     pub(crate) failed: BTreeMap<u64, Failed>,
     pub(crate) dying: BTreeMap<u64, Dying>,
     pub(crate) leaving: BTreeMap<u64, Leaving>,
@@ -86,6 +86,9 @@ pub(crate) struct State {
     /// The cluster time of each job's first failure. Recorded only if the queue has the setting
     /// `retry_for_ms`.
     pub(super) failing_since: BTreeMap<u64, u64>,
+    /// The leases that have ended with the postponement of their jobs. The number of the attempt stays
+    /// the same, so only this tells that a late verdict under such a lease no longer counts.
+    pub(super) postponed: BTreeMap<u64, LeaseId>,
     /// The revived jobs by offset, each with the key and the stamp of its event.
     pub(crate) revived: BTreeMap<u64, EventName>,
     /// How far the log has been read. Used to detect that the log was lost.
@@ -125,6 +128,7 @@ pub(crate) struct LogMark {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 #[bincode(crate = "starling_wire::codec::bincode")]
 pub(crate) struct Failed {
+    /// The number of failed attempts.
     pub(crate) attempts: u32,
     /// When the next attempt may begin, in cluster time.
     pub(crate) due_ms: u64,
@@ -185,6 +189,15 @@ pub(crate) enum Step {
     Lease(Attempt, u64),
     /// Ends a lease without counting its attempt.
     Release(Attempt),
+    /// Ends a lease without counting its attempt, and lets the job wait for this many milliseconds.
+    Postpone(Attempt, u64),
+    /// Ends the wait of a job, for an operator.
+    RunNow(u64),
+    /// Makes a dead letter of a job that has had this many attempts, for an operator.
+    Abandon {
+        offset: u64,
+        attempts: u32,
+    },
     /// Records that an attempt has failed.
     Fail {
         attempt: Attempt,
@@ -248,12 +261,15 @@ impl Step {
             Self::Acknowledge(offset)
             | Self::LoseRevived(offset)
             | Self::Release(Attempt { offset, .. })
+            | Self::Postpone(Attempt { offset, .. }, _)
+            | Self::Abandon { offset, .. }
             | Self::Fail { attempt: Attempt { offset, .. }, .. }
             | Self::RunOut { attempt: Attempt { offset, .. }, .. } => {
                 offset..offset.saturating_add(1)
             }
             Self::Begin { .. }
             | Self::Lease(..)
+            | Self::RunNow(_)
             | Self::DeadLetterWritten { .. }
             | Self::Remove { .. }
             | Self::Revive { .. }
@@ -289,9 +305,22 @@ impl State {
         last.map_or(0, |offset| offset.saturating_add(1)).max(self.finished.end())
     }
 
-    /// Whether this attempt is the job's current one, and no other lease is stored for it.
-    fn allows(&self, attempt: Attempt) -> bool {
+    /// Whether the job at this offset has been handed out, and is not finished.
+    pub(super) fn is_open_job(&self, offset: u64) -> bool {
+        self.failed.contains_key(&offset)
+            || self.leased.contains_key(&offset)
+            || self.dying.contains_key(&offset)
+    }
+
+    /// Whether this attempt is the job's current one, and its worker has not postponed the job.
+    pub(super) fn is_current(&self, attempt: Attempt) -> bool {
         self.attempt(attempt.offset) == Some(attempt.number)
+            && self.postponed.get(&attempt.offset) != Some(&attempt.lease)
+    }
+
+    /// Whether this attempt is current, and no other lease is stored for its job.
+    fn allows(&self, attempt: Attempt) -> bool {
+        self.is_current(attempt)
             && self.leased.get(&attempt.offset).is_none_or(|lease| lease.id == attempt.lease)
     }
 
@@ -325,19 +354,20 @@ impl State {
                 self.leased.remove(&attempt.offset);
             }
             Step::Begin { .. } | Step::Release(_) => return false,
-            Step::Fail { attempt, then, ref error } => {
-                if !self.count_failure(attempt, settings, now_ms) {
+            Step::Postpone(attempt, delay_ms) => return self.postpone(attempt, delay_ms, now_ms),
+            Step::RunNow(offset) => {
+                let Some(failed) = self.failed.get_mut(&offset) else { return false };
+                (failed.due_ms, failed.delay_ms) = (failed.due_ms.min(now_ms), 0);
+            }
+            Step::Abandon { offset, attempts } => {
+                if self.attempt(offset).is_none() {
                     return false;
                 }
-                self.lone.remove(&attempt.offset);
-                match then {
-                    AfterFailure::Retry(delay_ms) if self.may_retry(attempt, settings, now_ms) => {
-                        let random = xxh3_64_with_seed(&attempt.offset.to_le_bytes(), now_ms);
-                        let backoff_ms = settings.jittered_pause_ms(attempt.number, random);
-                        self.pause(attempt, delay_ms.unwrap_or(backoff_ms), now_ms);
-                    }
-                    _ => self.kill(attempt, error, now_ms),
-                }
+                self.leased.remove(&offset);
+                self.kill(offset, attempts, "an operator gave it up", now_ms);
+            }
+            Step::Fail { attempt, then, ref error } => {
+                return self.fail(attempt, (then, error), settings, now_ms);
             }
             Step::RunOut { attempt, stored } => {
                 return self.leased.get(&attempt.offset) == stored.as_ref()
@@ -367,6 +397,39 @@ impl State {
         true
     }
 
+    fn fail(
+        &mut self,
+        attempt: Attempt,
+        (then, error): (AfterFailure, &str),
+        settings: &QueueSettings,
+        now_ms: u64,
+    ) -> bool {
+        if !self.count_failure(attempt, settings, now_ms) {
+            return false;
+        }
+        self.lone.remove(&attempt.offset);
+        match then {
+            AfterFailure::Retry(delay_ms) if self.may_retry(attempt, settings, now_ms) => {
+                let random = xxh3_64_with_seed(&attempt.offset.to_le_bytes(), now_ms);
+                let backoff_ms = settings.jittered_pause_ms(attempt.number, random);
+                self.pause(attempt.offset, attempt.number, delay_ms.unwrap_or(backoff_ms), now_ms);
+            }
+            _ => self.kill(attempt.offset, attempt.number, error, now_ms),
+        }
+        true
+    }
+
+    fn postpone(&mut self, attempt: Attempt, delay_ms: u64, now_ms: u64) -> bool {
+        if !self.allows(attempt) || RANGES_MAX <= self.failed.len() {
+            return false;
+        }
+        self.leased.remove(&attempt.offset);
+        self.lone.remove(&attempt.offset);
+        self.postponed.insert(attempt.offset, attempt.lease);
+        self.pause(attempt.offset, attempt.number - 1, delay_ms, now_ms);
+        true
+    }
+
     fn lease(&mut self, attempt: Attempt, length_ms: u64, now_ms: u64) -> bool {
         let has_room = self.leased.len() < LEASES_MAX || self.leased.contains_key(&attempt.offset);
         let counts = has_room && self.allows(attempt);
@@ -385,6 +448,7 @@ impl State {
             return false;
         }
         self.counts.failures += 1;
+        self.postponed.remove(&attempt.offset);
         self.leased.remove(&attempt.offset);
         if settings.retry_for_ms > 0 {
             self.failing_since.entry(attempt.offset).or_insert(now_ms);
@@ -407,16 +471,16 @@ impl State {
         let has_run_alone = !self.lone.insert(attempt.offset);
         let is_hopeless = has_run_alone && settings.attempts <= attempt.number;
         if !is_hopeless && self.may_retry(attempt, settings, now_ms) {
-            self.pause(attempt, 0, now_ms);
+            self.pause(attempt.offset, attempt.number, 0, now_ms);
         } else {
-            self.kill(attempt, "its lease ran out", now_ms);
+            self.kill(attempt.offset, attempt.number, "its lease ran out", now_ms);
         }
         true
     }
 
-    fn pause(&mut self, attempt: Attempt, delay_ms: u64, now_ms: u64) {
+    fn pause(&mut self, offset: u64, attempts: u32, delay_ms: u64, now_ms: u64) {
         let due_ms = now_ms.saturating_add(delay_ms);
-        self.failed.insert(attempt.offset, Failed { attempts: attempt.number, due_ms, delay_ms });
+        self.failed.insert(offset, Failed { attempts, due_ms, delay_ms });
     }
 
     fn revive(&mut self, offset: u64, stamp: Stamp, event: &EventName) -> bool {
@@ -469,8 +533,7 @@ impl State {
         self.removed.drain(..self.removed.len().saturating_sub(LEAVING_MAX));
     }
 
-    fn kill(&mut self, attempt: Attempt, error: &str, died_ms: u64) {
-        let Attempt { offset, number: attempts, .. } = attempt;
+    fn kill(&mut self, offset: u64, attempts: u32, error: &str, died_ms: u64) {
         if mutation::is(Mutation::DeadWithoutLetter) {
             self.finish(offset..offset + 1);
             return;
@@ -514,6 +577,7 @@ impl State {
         remove(&mut self.dying, &offsets);
         remove(&mut self.leased, &offsets);
         remove(&mut self.failing_since, &offsets);
+        remove(&mut self.postponed, &offsets);
         remove(&mut self.revived, &offsets);
         self.lone.extract_if(offsets, |_| true).for_each(drop);
     }

@@ -7,6 +7,9 @@ use starling_event::{Marks, lock_key};
 use starling_storage::LogId;
 use starling_wire::{QueueSetting, Verdict};
 
+use starling_storage::EventCount;
+use starling_wire::QueueProgress;
+
 use super::*;
 
 const LEASE_MS: u64 = 1000;
@@ -52,16 +55,20 @@ impl Rig {
         Logged { marks: self.marks.get(&offset).copied().unwrap_or(Marks::NONE), ..logged }
     }
 
+    /// A page of the log, in which the events of the key `?` are not selected.
+    fn page(&self, from: u64) -> Page {
+        let (first, end) = (from.max(self.first), self.log.len() as u64);
+        let events: Vec<_> =
+            (first..end.min(first + 3)).map(|offset| self.logged(offset)).collect();
+        let unselected = events.iter().filter(|logged| logged.change.event.key == "?");
+        let unselected = unselected.map(|logged| logged.offset).collect();
+        Page { from, first, lost_before: self.lost_before(), events, unselected, end }
+    }
+
     /// Leases a job, and returns its offset and attempt.
     fn take(&mut self) -> Option<(u64, u32)> {
         while let Some(from) = self.partition.wanted_page(&self.settings) {
-            let (first, end) = (from.max(self.first), self.log.len() as u64);
-            let events = (first..end.min(first + 3)).map(|offset| self.logged(offset)).collect();
-            self.partition.handle_page(
-                Page { from, first, lost_before: self.lost_before(), events, end },
-                &self.settings,
-                self.now(),
-            );
+            self.partition.handle_page(self.page(from), &self.settings, self.now());
         }
         let (attempt, event) = self.partition.lease(self.now().mono, LEASE_MS)?;
         self.leases.insert((event.offset, attempt.number), attempt.lease);
@@ -421,4 +428,65 @@ fn a_partition_with_the_most_ranges_still_takes_the_acknowledgements_that_join_t
     assert!(!acknowledge(end + 5), "it would add a range");
     assert!((0..end).step_by(2).all(&mut acknowledge));
     assert!(acknowledge(end + 5));
+}
+
+#[test]
+fn a_postponed_job_keeps_its_attempt_and_its_place_in_its_key() {
+    let mut rig = Rig::new(b"aa", &[QueueSetting::Attempts(1)]);
+    for _ in 0..3 {
+        assert_eq!(rig.take(), Some((0, 1)));
+        rig.judge((0, 1), Verdict::Postpone { delay_ms: 500 });
+        rig.write(true);
+        rig.judge((0, 1), retry(0));
+        rig.write(true);
+        rig.fail_over();
+        rig.wait(499);
+        assert_eq!(rig.take(), None);
+        rig.wait(1);
+    }
+    assert_eq!((rig.stored.counts.failures, rig.stored.dying.len()), (0, 0));
+}
+
+#[test]
+fn only_jobs_that_wait_briefly_fill_their_partition() {
+    for (delay_ms, next) in [(59_999, None), (60_000, Some((2, 1)))] {
+        let mut rig = Rig::new(b"abc", &[QueueSetting::UnfinishedMax(2)]);
+        assert_eq!([rig.take(), rig.take(), rig.take()], [Some((0, 1)), Some((1, 1)), None]);
+        rig.judge((0, 1), Verdict::Postpone { delay_ms });
+        rig.judge((1, 1), retry(delay_ms));
+        rig.write(true);
+        assert_eq!(rig.take(), next);
+    }
+}
+
+#[test]
+fn events_that_are_not_selected_are_finished_within_a_second() {
+    let mut rig = Rig::new(b"??a???", &[QueueSetting::UnfinishedMax(1)]);
+    assert_eq!([rig.take(), rig.take()], [Some((2, 1)), None]);
+    rig.wait(1000);
+    rig.write(true);
+    assert_eq!(rig.stored.finished.count_before(6), 5);
+    assert_eq!(rig.progress().backlog, 1);
+}
+
+#[test]
+fn an_operator_ends_a_wait_and_gives_up_a_job() {
+    let mut rig = Rig::new(b"abc", &[]);
+    assert_eq!([rig.take(), rig.take()], [Some((0, 1)), Some((1, 1))]);
+    rig.judge((0, 1), retry(100_000));
+    rig.write(true);
+    let list = |rig: &Rig, stage| {
+        let jobs = rig.partition.list((0, stage), (0, 10), rig.now()).into_iter();
+        jobs.map(|job| (job.offset, job.attempt, job.error.0)).collect::<Vec<_>>()
+    };
+    assert_eq!(list(&rig, starling_wire::JobStage::Waiting), [(0, 2, "no".to_owned())]);
+    assert_eq!(list(&rig, starling_wire::JobStage::Running), [(1, 1, String::new())]);
+
+    let mut steps = rig.partition.run_now(&[0], rig.now());
+    steps.extend(rig.partition.give_up(&[1, 2], rig.now()));
+    rig.partition.submit(9, steps);
+    rig.write(true);
+    assert_eq!(rig.partition.take_settled().pop(), Some((9, vec![true, true, false])));
+    assert_eq!(rig.write_dead_letters(), [1]);
+    assert_eq!(rig.take(), Some((0, 2)));
 }

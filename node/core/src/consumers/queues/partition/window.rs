@@ -20,12 +20,17 @@ use super::ranges::Ranges;
 use super::state::State;
 use crate::clock::instant::{Instant, Times};
 
+/// A job whose pause is at least this long is [resting](Stage::Resting), in milliseconds.
+const REST_MS_MIN: u64 = 60_000;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
     /// The job can be handed out once the earlier jobs of its key are finished.
     Waiting,
-    /// The job has failed, and is not retried before this time.
+    /// The job has failed or was postponed, and is not handed out before this time.
     Pausing(Instant),
+    /// The same for a long pause, during which the job takes no place among the unfinished ones.
+    Resting(Instant),
     /// A worker holds the job under this lease, which expires at this time.
     Leased(LeaseId, Instant),
     /// A step that ends the job's attempt is being stored.
@@ -42,6 +47,8 @@ struct Job {
     stage: Stage,
     /// The job's lease in the last stored state that the window has seen.
     stored_lease: Option<StoredLease>,
+    /// When the job's pause ends by that state, in cluster time.
+    due_ms: Option<u64>,
 }
 
 /// See the module documentation.
@@ -54,6 +61,8 @@ pub(crate) struct Window {
     /// letter was retried.
     out: BTreeMap<u64, usize>,
     ready: BTreeSet<u64>,
+    /// The number of jobs that are resting.
+    resting: usize,
     /// The times at which retry delays and leases end, each with its job's offset.
     timers: BTreeSet<(Instant, u64)>,
     /// The jobs from this offset on still wait for their first attempt. [`Self::follow`] skips them:
@@ -67,7 +76,11 @@ impl Stage {
     }
 
     fn timer(self) -> Option<Instant> {
-        if let Self::Pausing(at) | Self::Leased(_, at) = self { Some(at) } else { None }
+        if let Self::Pausing(at) | Self::Resting(at) | Self::Leased(_, at) = self {
+            Some(at)
+        } else {
+            None
+        }
     }
 
     /// The stage that the stored state implies for a job, ignoring what is only in memory.
@@ -78,7 +91,8 @@ impl Stage {
         match state.failed.get(&offset) {
             _ if state.dying.contains_key(&offset) => Self::Dying,
             Some(failed) if 0 < now.cluster_ms && now.cluster_ms < failed.due_ms => {
-                Self::Pausing(now.mono.plus_ms(failed.delay_ms.min(failed.due_ms - now.cluster_ms)))
+                let end = now.mono.plus_ms(failed.delay_ms.min(failed.due_ms - now.cluster_ms));
+                if failed.delay_ms < REST_MS_MIN { Self::Pausing(end) } else { Self::Resting(end) }
             }
             _ => Self::Waiting,
         }
@@ -88,6 +102,11 @@ impl Stage {
 impl Window {
     pub(crate) fn len(&self) -> usize {
         self.jobs.len()
+    }
+
+    /// The number of jobs that count towards the queue's limit on unfinished jobs.
+    pub(crate) fn active(&self) -> usize {
+        self.jobs.len() - self.resting
     }
 
     pub(crate) fn contains(&self, offset: u64) -> bool {
@@ -130,7 +149,8 @@ impl Window {
     pub(crate) fn add(&mut self, offset: u64, key: Option<u64>, state: &State, now: Times) {
         let attempt = state.attempt(offset).unwrap_or(0);
         let stored_lease = state.leased.get(&offset).copied();
-        self.jobs.insert(offset, Job { key, attempt, stage: Stage::Dying, stored_lease });
+        let due_ms = state.failed.get(&offset).map(|failed| failed.due_ms);
+        self.jobs.insert(offset, Job { key, attempt, stage: Stage::Dying, stored_lease, due_ms });
         if let Some(key) = key {
             // A retried dead letter is inserted before the later jobs of its key, so the next of
             // those is no longer ready.
@@ -147,6 +167,8 @@ impl Window {
         let Some(job) = self.jobs.get_mut(&offset) else { return };
         let before = std::mem::replace(&mut job.stage, stage);
         let key = job.key;
+        self.resting += usize::from(matches!(stage, Stage::Resting(_)));
+        self.resting -= usize::from(matches!(before, Stage::Resting(_)));
         if stage != Stage::Waiting {
             self.untouched_from = self.untouched_from.max(offset.saturating_add(1));
         }
@@ -201,6 +223,8 @@ impl Window {
             let lease = state.leased.get(&offset).copied();
             let is_same_attempt = std::mem::replace(&mut job.attempt, attempt) == attempt;
             let lease_before = std::mem::replace(&mut job.stored_lease, lease);
+            let due_ms = state.failed.get(&offset).map(|failed| failed.due_ms);
+            let due_before_ms = std::mem::replace(&mut job.due_ms, due_ms);
             let is_outdated = match job.stage {
                 _ if !is_same_attempt => true,
                 Stage::Settling => !settling.contains(offset),
@@ -209,8 +233,12 @@ impl Window {
                 // lease has ended. Otherwise it has not been stored yet.
                 Stage::Leased(id, _) if lease.is_none() => {
                     lease_before.is_some_and(|before| before.id == id)
+                        || state.postponed.get(&offset) == Some(&id)
                 }
-                Stage::Leased(..) | Stage::Waiting | Stage::Pausing(_) => lease != lease_before,
+                Stage::Leased(..) => lease != lease_before,
+                Stage::Waiting | Stage::Pausing(_) | Stage::Resting(_) => {
+                    lease != lease_before || due_ms != due_before_ms
+                }
             };
             if is_outdated {
                 let stage = match (job.stage, Stage::stored(state, offset, now)) {

@@ -22,7 +22,8 @@ use crate::clock::instant::{Instant, earlier};
 /// A worker may extend a lease before this node has read the job from the log. At most this many
 /// such leases are remembered.
 const EARLY_LEASES_MAX: usize = 10_000;
-/// The longest time for which a lease exists only in memory, in milliseconds.
+/// The longest time for which a lease, or the passing over of an event, exists only in memory, in
+/// milliseconds.
 const UNSTORED_MS: u64 = 1000;
 
 impl Partition {
@@ -41,6 +42,9 @@ impl Partition {
         let mut lease = LeaseId::UNNAMED;
         if self.layout == Layout::Extended {
             self.last_lease = self.last_lease.next();
+            if self.stored.postponed.get(&offset) == Some(&self.last_lease) {
+                self.last_lease = self.last_lease.next();
+            }
             self.unstored_since.get_or_insert(now);
             lease = self.last_lease;
         }
@@ -93,7 +97,7 @@ impl Partition {
     /// Whether this attempt is the job's current one, and the job has no lease with another id. The
     /// attempt's own lease may be unknown here, because another node may have granted it.
     pub(crate) fn may_hold(&self, attempt: Attempt) -> bool {
-        self.stored.attempt(attempt.offset) == Some(attempt.number)
+        self.stored.is_current(attempt)
             && self.holder(attempt.offset).is_none_or(|lease| lease == attempt.lease)
     }
 
@@ -152,6 +156,7 @@ impl Partition {
         let offset = attempt.offset;
         let (then, mut error) = match verdict {
             Verdict::Release => return self.release(attempt),
+            Verdict::Postpone { delay_ms } => return self.postpone(attempt, delay_ms),
             Verdict::Extend { lease_ms } => {
                 return self.extend(attempt, now, lease_ms.unwrap_or(settings.lease_ms));
             }
@@ -168,10 +173,19 @@ impl Partition {
             return Step::Decided(false);
         }
         self.window.set(offset, Stage::Settling);
+        self.last_errors.note(offset, &error);
         if self.layout == Layout::Extended {
             self.errors.entry(offset).or_insert(std::mem::take(&mut error));
         }
         Step::Fail { attempt, then, error }
+    }
+
+    fn postpone(&mut self, attempt: Attempt, delay_ms: u64) -> Step {
+        if self.layout == Layout::Basic || !self.may_hold(attempt) {
+            return Step::Decided(false);
+        }
+        self.window.set(attempt.offset, Stage::Settling);
+        Step::Postpone(attempt, delay_ms)
     }
 
     /// The worker's error message for the dead letter of a dying job. Only the node that received
@@ -210,10 +224,11 @@ impl Partition {
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         let stored_at = self.unstored_since.map(|since| since.plus_ms(UNSTORED_MS));
-        earlier(self.window.poll_timeout(), stored_at)
+        let passed_at = self.passed_since.map(|since| since.plus_ms(UNSTORED_MS));
+        earlier(self.window.poll_timeout(), earlier(stored_at, passed_at))
     }
 
-    /// Ends the retry delays and leases that are over, and stores leases that have been in memory
+    /// Ends the retry delays and leases that are over, and stores what has been only in memory
     /// for too long.
     ///
     /// An expired lease counts as a failed attempt. The exception is a lease that was never stored,
@@ -227,11 +242,15 @@ impl Partition {
                 self.push(Step::Release(attempt));
             } else if is_responsible || stored.is_some() {
                 self.window.set(attempt.offset, Stage::Settling);
+                self.last_errors.note(attempt.offset, "its lease ran out");
                 self.push(Step::RunOut { attempt, stored });
             }
         }
         if self.unstored_since.is_some_and(|since| since.plus_ms(UNSTORED_MS) <= now) {
             self.store_leases(now);
+        }
+        if self.passed_since.is_some_and(|since| since.plus_ms(UNSTORED_MS) <= now) {
+            self.store_passed();
         }
     }
 }

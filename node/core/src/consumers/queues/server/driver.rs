@@ -22,24 +22,23 @@
 //!   any more is lost instead.
 //! - At most one read of the log and one write of the state are in progress at a time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use starling_clock::Stamp;
-use starling_storage::{EventCount, LogId};
+use starling_storage::LogId;
 use starling_wire::{
     Condition, ErrorCode, JobReceipt, Level, QueueGaps, QueueProgress, Request, Response, Verdict,
     Version, WireError,
 };
 
+use super::inspections::{Findings, Inspections};
 use super::io::{Context, ReadKind, TablePurpose, Waiter};
 use super::letters::{LetterWrite, Letters, SweepId};
 use super::reopening::Reopener;
 use crate::base::error::Refusal;
 use crate::clock::instant::{Instant, Times};
-use crate::consumers::queues::partition::{
-    Layout, LogMark, Page, Partition, Ranges, State, Step, audience,
-};
+use crate::consumers::queues::partition::{Layout, LogMark, Page, Partition, Ranges, State, Step};
 use crate::consumers::queues::{PAUSE_MS, records};
 use crate::consumers::state_table;
 use crate::local::storage::{StorageAnswer, StorageRequest};
@@ -63,19 +62,8 @@ enum Then {
     /// Respond with the outcomes of the steps, after the affected dead letters have been written or
     /// deleted.
     Outcomes(LetterWait),
-    /// Respond with the partition's progress. Holds the count of unread jobs, and the time of the
-    /// oldest job in milliseconds.
-    Progress(EventCount, Option<u64>),
-}
-
-/// Requests for the partition's progress whose jobs have been counted. They still wait for the read
-/// that finds the time of the oldest job.
-#[derive(Debug)]
-struct Counted {
-    waiters: Vec<Waiter>,
-    /// The offset of the oldest job.
-    oldest: u64,
-    unread: EventCount,
+    /// Respond with the partition's progress.
+    Progress(Findings),
 }
 
 /// The changes to dead letters that must finish before a response is sent.
@@ -119,9 +107,7 @@ pub(super) struct PartitionDriver {
     pub(super) letters: Letters,
     reopener: Reopener,
     unserved: Vec<Unserved>,
-    /// The requests for the partition's progress that wait for storage to count the jobs.
-    describing: Vec<Waiter>,
-    counted: Option<Counted>,
+    inspections: Inspections,
     storing: BTreeMap<u64, (Waiter, Then)>,
     last_ticket: u64,
     awaiting_dead_letters: Vec<PendingAnswer>,
@@ -150,8 +136,7 @@ impl PartitionDriver {
             letters: Letters::new(number),
             reopener: Reopener::default(),
             unserved: Vec::new(),
-            describing: Vec::new(),
-            counted: None,
+            inspections: Inspections::default(),
             storing: BTreeMap::new(),
             last_ticket: 0,
             awaiting_dead_letters: Vec::new(),
@@ -162,10 +147,8 @@ impl PartitionDriver {
     }
 
     fn waiting(&self) -> usize {
-        let counted = self.counted.as_ref().map_or(0, |counted| counted.waiters.len());
         self.unserved.len()
-            + self.describing.len()
-            + counted
+            + self.inspections.len()
             + self.storing.len()
             + self.awaiting_dead_letters.len()
     }
@@ -175,6 +158,7 @@ impl PartitionDriver {
             ServerRequest::Settle(verdicts) => verdicts.len(),
             ServerRequest::Remove { letters, .. } => letters.len(),
             ServerRequest::Revive { letters, .. } => letters.len(),
+            ServerRequest::RunNow(_, offsets) | ServerRequest::GiveUp(_, offsets) => offsets.len(),
             _ => 0,
         };
         let unserved: usize = self.unserved.iter().map(size).sum();
@@ -193,10 +177,8 @@ impl PartitionDriver {
         let unserved = self.unserved.into_iter().map(|unserved| unserved.waiter);
         let storing = self.storing.into_values().map(|(waiter, _)| waiter);
         let stored = self.awaiting_dead_letters.into_iter().map(|answer| answer.waiter);
-        let counted = self.counted.into_iter().flat_map(|counted| counted.waiters);
         unserved
-            .chain(self.describing)
-            .chain(counted)
+            .chain(self.inspections.into_waiters())
             .chain(storing)
             .chain(stored)
             .chain(self.reopener.waiter)
@@ -318,23 +300,49 @@ impl PartitionDriver {
     /// if values may have been erased during the read, which makes its result unusable.
     pub(super) fn handle_read(
         &mut self,
-        context: &Context<'_>,
+        context: &mut Context<'_>,
         (kind, from): (ReadKind, u64),
         answer: Option<StorageAnswer>,
     ) {
         self.is_reading = false;
-        let Some(answer) = answer else { return };
-        let StorageAnswer::Log { first, removed, events, end } = answer else {
-            match answer {
-                StorageAnswer::Counts(counts) => self.handle_counts(from, counts[0], counts[1]),
-                StorageAnswer::Sequence(at) => self.reopener.handle_offset(&mut self.letters, at),
-                _ => self.paused_until = context.now.mono.plus_ms(PAUSE_MS),
+        match answer {
+            None => {}
+            Some(StorageAnswer::Jobs { page, unselected }) => {
+                self.handle_events(context, (kind, from), *page, unselected);
             }
+            Some(StorageAnswer::Counts(counts)) => {
+                self.partition.handle_oldest(from, counts[0]);
+                self.inspections.handle_counts(counts[0], counts[1]);
+            }
+            Some(StorageAnswer::DueValues { values, reached }) => {
+                self.inspections.handle_due(context, values, reached);
+            }
+            Some(StorageAnswer::Sequence(at)) => self.reopener.handle_offset(&mut self.letters, at),
+            Some(other) => self.handle_events(context, (kind, from), other, BTreeSet::new()),
+        }
+        for (waiter, findings) in self.inspections.take_finished() {
+            // The empty step acts as a barrier: it changes nothing, but completes only after the
+            // steps that resulted from the reads are stored.
+            self.submit(waiter, vec![Step::Skip(0..0)], Then::Progress(findings));
+        }
+    }
+
+    /// Handles the response to a read of events. Those at the `unselected` offsets are no jobs.
+    fn handle_events(
+        &mut self,
+        context: &Context<'_>,
+        (kind, from): (ReadKind, u64),
+        answer: StorageAnswer,
+        unselected: BTreeSet<u64>,
+    ) {
+        let StorageAnswer::Log { first, removed, events, end } = answer else {
+            self.paused_until = context.now.mono.plus_ms(PAUSE_MS);
             return;
         };
         let record = context.record;
         let lost_before = removed.lost_before(first, true);
         self.partition.handle_grew(Some(end.next));
+        let page = Page { from, first, lost_before, events, unselected, end: end.next };
         match kind {
             ReadKind::Begin => {
                 if record.settings.from_latest && self.number < record.first_partitions {
@@ -347,26 +355,26 @@ impl PartitionDriver {
                 self.is_beginning = true;
             }
             ReadKind::Look => {
-                self.partition.pass_without_jobs(from..first, lost_before);
-                let oldest = events
-                    .first()
-                    .map(|logged| &logged.change.event)
-                    .filter(|event| event.is_shown());
-                let oldest_ms = oldest.map(|event| event.stamp.time.physical_ms());
-                self.describe(oldest_ms);
+                self.inspections.handle_page(&mut self.partition, &page, &record.settings)
             }
-            ReadKind::Count | ReadKind::Seek => unreachable!("it is not answered with events"),
+            ReadKind::Count | ReadKind::Seek | ReadKind::Due => {
+                unreachable!("it is not answered with events")
+            }
             ReadKind::Compare => {
-                self.reopener.handle_events(context.now.mono, &mut self.letters, &events, end.next);
+                self.reopener.handle_events(
+                    context.now.mono,
+                    &mut self.letters,
+                    &page.events,
+                    end.next,
+                );
             }
             ReadKind::Page => {
-                if let Some(last) = events.last() {
-                    let stamps = events.iter().map(|logged| logged.change.event.stamp);
+                if let Some(last) = page.events.last() {
+                    let stamps = page.events.iter().map(|logged| logged.change.event.stamp);
                     let stamp = stamps.fold(end.up_to, Stamp::max).into();
                     self.reopener
                         .note_read(&mut self.partition, LogMark { end: last.next(), stamp });
                 }
-                let page = Page { from, first, lost_before, events, end: end.next };
                 self.partition.handle_page(page, &record.settings, context.now);
                 // The read made no progress, because this replica lags or because the step that
                 // records lost offsets is not stored yet. Pause before reading again.
@@ -374,28 +382,6 @@ impl PartitionDriver {
                     self.paused_until = context.now.mono.plus_ms(PAUSE_MS);
                 }
             }
-        }
-    }
-
-    /// Handles storage's job counts for the two ranges of [`Partition::ranges_to_count`]. The first
-    /// range began at the offset `from`.
-    fn handle_counts(&mut self, from: u64, oldest: EventCount, unread: EventCount) {
-        self.partition.handle_oldest(from, oldest);
-        let waiters = std::mem::take(&mut self.describing);
-        self.counted = Some(Counted { waiters, oldest: oldest.next, unread });
-        if oldest.end <= oldest.next {
-            self.describe(None);
-        }
-    }
-
-    /// Schedules the responses to the progress requests whose jobs have been counted. They are sent
-    /// once the steps that resulted from the reads are stored.
-    fn describe(&mut self, oldest_ms: Option<u64>) {
-        let Some(Counted { waiters, unread, .. }) = self.counted.take() else { return };
-        for waiter in waiters {
-            // The empty step acts as a barrier: it changes nothing, but completes only after the
-            // earlier steps are stored.
-            self.submit(waiter, vec![Step::Skip(0..0)], Then::Progress(unread, oldest_ms));
         }
     }
 
@@ -460,7 +446,22 @@ impl PartitionDriver {
                     (offset, Step::Revive { offset, stamp: stamp.0, event })
                 })
                 .unzip(),
-            _ => return self.describing.push(waiter),
+            ServerRequest::RunNow(_, offsets) => {
+                (Vec::new(), self.partition.run_now(&offsets, context.now))
+            }
+            ServerRequest::GiveUp(_, offsets) => {
+                let steps = self.partition.give_up(&offsets, context.now);
+                (offsets.0, steps)
+            }
+            ServerRequest::List { partition, stage, from, limit } => {
+                let jobs =
+                    self.partition.list((partition, stage), (from, limit as usize), context.now);
+                return context.io.answer(waiter, QueueAnswer::Listed(jobs.into()));
+            }
+            ServerRequest::ListDue { after, limit, .. } => {
+                return self.inspections.want_due(waiter, after, limit);
+            }
+            _ => return self.inspections.want_progress(waiter),
         };
         self.submit(waiter, steps, Then::Outcomes(LetterWait { offsets, ..LetterWait::default() }));
     }
@@ -566,8 +567,8 @@ impl PartitionDriver {
                 Some((waiter, Then::Outcomes(wait))) => {
                     self.awaiting_dead_letters.push(PendingAnswer { waiter, outcomes, wait });
                 }
-                Some((waiter, Then::Progress(unread, oldest_ms))) => {
-                    let answer = self.progress(context, unread, oldest_ms);
+                Some((waiter, Then::Progress(findings))) => {
+                    let answer = self.progress(context, findings);
                     context.io.answer(waiter, answer);
                 }
                 None => {}
@@ -600,8 +601,7 @@ impl PartitionDriver {
     fn progress(
         &self,
         context: &Context<'_>,
-        unread: EventCount,
-        oldest_ms: Option<u64>,
+        Findings { unread, oldest_ms }: Findings,
     ) -> QueueAnswer {
         let progress = self.partition.progress(&context.record.settings, unread, context.now);
         let oldest_ms = oldest_ms.filter(|_| progress.backlog > 0);
@@ -640,28 +640,21 @@ impl PartitionDriver {
             return;
         }
         let log = self.log;
-        let one = |from| StorageRequest::Log { log, from, limit: 1, bytes_max: 1 };
         let (kind, from, request) = if !self.partition.has_begun() {
             if self.is_beginning || context.checks.ended() < self.writable_from {
                 return;
             }
-            (ReadKind::Begin, 0, one(0))
+            (ReadKind::Begin, 0, StorageRequest::Log { log, from: 0, limit: 1, bytes_max: 1 })
         } else if !self.reopener.is_idle() {
             let Some(read) = self.reopener.wanted_read(log) else { return };
             read
-        } else if let Some(Counted { oldest, .. }) = self.counted {
-            (ReadKind::Look, oldest, one(oldest))
-        } else if !self.describing.is_empty() {
-            let ranges = self.partition.ranges_to_count().map(|offsets| (log, offsets)).to_vec();
-            let audience = audience(&context.record.settings);
-            let is_plain = context.keyspace.has_plain_logs();
-            let request = StorageRequest::Count { ranges, audience, is_plain };
-            (ReadKind::Count, self.partition.oldest(), request)
+        } else if let Some(read) = self.inspections.wanted_read(context, log, &self.partition) {
+            read
         } else if let Some(from) = self.wanted_page(context) {
             if self.partition.stored().revived.contains_key(&from) {
                 return self.read_revived(context, from);
             }
-            (ReadKind::Page, from, StorageRequest::Records { log, from })
+            (ReadKind::Page, from, context.page_request(log, from))
         } else {
             return;
         };

@@ -7,13 +7,16 @@
 //! of preference.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use starling_clock::NodeId;
+use starling_storage::LogId;
 use starling_wire::{Request, RingPhase};
 
 use super::checks::Checks;
 use super::letters::{LetterWrite, SweepId};
 use crate::base::error::Refusal;
+use crate::base::selector::Selector;
 use crate::clock::instant::{Instant, Times};
 use crate::consumers::queues::records::QueueRecord;
 use crate::consumers::queues::{TableRequester, server_of};
@@ -78,8 +81,10 @@ pub(crate) enum ReadKind {
     Begin,
     /// Finding the oldest job, and counting the jobs up to the end of the log.
     Count,
-    /// Reading the oldest job's event, to report its age.
+    /// Looking for the oldest job, to report its age.
     Look,
+    /// Listing the values that are due later.
+    Due,
     /// Reading a page of events, to hand them out as jobs or to write their dead letters.
     Page,
     /// Finding the offset of the first event at or after a given time.
@@ -143,6 +148,7 @@ pub(super) struct Context<'a> {
     /// has lost a partition.
     pub(super) is_handing_over: bool,
     pub(super) record: &'a QueueRecord,
+    pub(super) selector: &'a Arc<Selector>,
     pub(super) checks: &'a mut Checks,
     pub(super) io: &'a mut Io,
 }
@@ -167,6 +173,12 @@ impl Context<'_> {
         let erasures = self.io.erasures;
         let request = Some(request);
         self.io.reads.push_back(LogRead { server, partition, purpose, erasures, request });
+    }
+
+    /// The read of a page of a log that also tells which of its events are no jobs.
+    pub(super) fn page_request(&self, log: LogId, from: u64) -> StorageRequest {
+        let lineage = self.kernel.lineage(self.keyspace, log, true);
+        StorageRequest::Jobs { lineage, from, selector: Arc::clone(self.selector) }
     }
 
     /// Whether jobs may be handed out.

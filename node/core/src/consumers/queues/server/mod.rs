@@ -21,6 +21,7 @@
 mod checks;
 mod driver;
 mod handouts;
+mod inspections;
 mod io;
 mod letters;
 mod reopening;
@@ -35,6 +36,7 @@ use starling_wire::{ErrorCode, Response, Version, WireError};
 use super::records::{self, QueueRecord};
 use super::{HANDOVER_MS, TableRequester, WATCH_MS};
 use crate::base::error::Refusal;
+use crate::base::selector::Selector;
 use crate::clock::instant::{Instant, earlier};
 use crate::consumers::state_table;
 use crate::keyspaces::Keyspace;
@@ -50,6 +52,8 @@ pub(crate) use io::{Io, LogRead, ServerId, TablePurpose, Waiter};
 /// An idle partition is dropped from memory this long after the last request for it, in
 /// milliseconds.
 const IDLE_MS: u64 = 30_000;
+/// The same for a partition that knows why jobs have failed, which an operator may want to see.
+const IDLE_WITH_ERRORS_MS: u64 = 3_600_000;
 /// While workers are waiting, the stored state is read again after this many milliseconds, in case
 /// another node has changed it.
 const RECHECK_MS: u64 = 60_000;
@@ -73,6 +77,8 @@ pub(super) struct Server {
     pub(super) id: ServerId,
     /// The queue's id and settings. `None` until the first check has read them.
     record: Option<QueueRecord>,
+    /// The parsed filter of that record.
+    selector: Arc<Selector>,
     checks: Checks,
     drivers: BTreeMap<u32, PartitionDriver>,
     handouts: Handouts,
@@ -91,6 +97,7 @@ impl Server {
         Self {
             id: ServerId { name, serial },
             record: None,
+            selector: Arc::default(),
             checks: Checks::default(),
             drivers: BTreeMap::new(),
             handouts: Handouts::default(),
@@ -134,6 +141,10 @@ impl Server {
             ServerRequest::Remove { partition, .. }
             | ServerRequest::Revive { partition, .. }
             | ServerRequest::Rewind { partition, .. }
+            | ServerRequest::List { partition, .. }
+            | ServerRequest::ListDue { partition, .. }
+            | ServerRequest::RunNow(partition, _)
+            | ServerRequest::GiveUp(partition, _)
             | ServerRequest::Describe(partition) => partition,
         };
         let keyspace = serving(kernel, &self.id.name)?;
@@ -144,6 +155,7 @@ impl Server {
         }
         let is_unchecked = self
             .record
+            .as_ref()
             .is_some_and(|record| driver.can_serve_unchecked(&self.id.name, record.id, &request));
         let check = if is_unchecked { 0 } else { self.checks.want(number) };
         driver.add(waiter, request, check);
@@ -163,7 +175,7 @@ impl Server {
         }
         let keyspace = serving(kernel, &self.id.name)?;
         let until = kernel.now.mono.plus_ms(wait_ms.min(WATCH_MS));
-        let is_paused = self.record.is_some_and(|record| record.settings.is_paused);
+        let is_paused = self.record.as_ref().is_some_and(|record| record.settings.is_paused);
         let recheck_ms = if is_paused { PAUSED_RECHECK_MS } else { RECHECK_MS };
         for &number in &partitions {
             let driver = self.open(kernel, &keyspace, number)?;
@@ -217,7 +229,7 @@ impl Server {
         io: &mut Io,
         work: impl FnOnce(&mut Context<'_>, &mut BTreeMap<u32, PartitionDriver>, &mut Handouts),
     ) {
-        let Self { id, record, checks, drivers, handouts, leaving, .. } = self;
+        let Self { id, record, selector, checks, drivers, handouts, leaving, .. } = self;
         let is_handing_over = leaving.is_some() || io.stops_at.is_some();
         let keyspace = kernel.keyspaces.get_live(KeyspaceId(id.name.keyspace));
         let (Some(record), Some(keyspace)) = (record, keyspace) else { return };
@@ -231,6 +243,7 @@ impl Server {
             serial: *serial,
             is_handing_over,
             record,
+            selector,
             checks,
             io,
         };
@@ -319,11 +332,19 @@ impl Server {
             return Ok(());
         };
         let record = QueueRecord::decode(value).ok_or_else(unknown_layout)?;
-        if self.record.is_some_and(|known| known.id != record.id) {
-            self.end = Some(End::Refused(has_changed()));
-        } else {
-            self.record = Some(record);
+        match &self.record {
+            Some(known) if known.id != record.id => {
+                self.end = Some(End::Refused(has_changed()));
+                return Ok(());
+            }
+            Some(_) => {}
+            None => {
+                let selector =
+                    Selector::new(record.filter.clone()).map_err(|_| unknown_layout())?;
+                self.selector = Arc::new(selector);
+            }
         }
+        self.record = Some(record);
         Ok(())
     }
 
@@ -364,15 +385,15 @@ impl Server {
         }
     }
 
-    /// Drops the cached events.
-    pub(super) fn forget_events(&mut self) {
+    /// Drops the cached events, and the errors that may quote them.
+    pub(super) fn forget_values(&mut self) {
         for driver in self.drivers.values_mut() {
-            driver.partition.forget_events();
+            driver.partition.forget_values();
         }
     }
 
-    pub(super) fn event_bytes(&self) -> usize {
-        self.drivers.values().map(|driver| driver.partition.event_bytes()).sum()
+    pub(super) fn value_bytes(&self) -> usize {
+        self.drivers.values().map(|driver| driver.partition.value_bytes()).sum()
     }
 
     /// Whether a lease or the error message of a dead letter exists only in memory, and would be
@@ -394,11 +415,14 @@ impl Server {
         if let Err(refusal) = serving(kernel, &self.id.name) {
             self.end = Some(End::Refused(refusal.into()));
         }
-        if let (None, Some(error)) = (self.record, &self.checks.error) {
+        if let (None, Some(error)) = (&self.record, &self.checks.error) {
             self.end = Some(End::Refused(error.clone()));
         }
-        self.drivers
-            .retain(|_, driver| now.since_ms(driver.used_at) < IDLE_MS || !driver.is_idle());
+        self.drivers.retain(|_, driver| {
+            let idle_ms =
+                if driver.partition.has_last_errors() { IDLE_WITH_ERRORS_MS } else { IDLE_MS };
+            now.since_ms(driver.used_at) < idle_ms || !driver.is_idle()
+        });
         if self.end.is_some() || self.drivers.is_empty() || self.has_left(now) {
             return false;
         }
@@ -436,7 +460,7 @@ impl Server {
             io.table.ask(TableRequester::Server(self.id.clone(), purpose), state_table::get(key));
         };
         get(TablePurpose::ReadSettings, records::queue_key(&self.id.name));
-        let Some(record) = self.record else { return };
+        let Some(record) = &self.record else { return };
         for partition in partitions {
             let known =
                 self.drivers.get(&partition).map_or(0, |driver| driver.partition.stored().version);

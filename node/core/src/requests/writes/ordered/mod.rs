@@ -329,6 +329,11 @@ fn answer_to_peer(features: Features, write: &OrderedWrite, settled: Settled) ->
             ConditionAnswer::Updated { stamp: stamp.into(), payload: payload.into() }
         }
         Settled::Rejected(rejected) => ConditionAnswer::Rejected(rejected),
+        Settled::Transacted(TransactionAnswer::RefusedFor { place, reason, .. })
+            if !features.has_found_values() =>
+        {
+            ConditionAnswer::Transacted(TransactionAnswer::Refused { place, reason })
+        }
         Settled::Transacted(answer) => ConditionAnswer::Transacted(answer),
     }
 }
