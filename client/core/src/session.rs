@@ -80,7 +80,7 @@ impl Session {
                 self.observe_newest(steps.iter().filter_map(|step| Some(step.stamp()?.0)));
             }
             Response::TransactionRefusedFor { found, .. } => {
-                self.observe(found.stamp.0.time.packed())
+                self.observe(found.stamp.0.time.packed());
             }
             Response::Topology(_)
             | Response::Previous(_)

@@ -76,6 +76,14 @@ pub fn split_fields(joined: &str) -> Vec<&str> {
 }
 
 impl IndexRequest {
+    /// The first version of the protocol that has it.
+    pub(crate) fn protocol(&self) -> u16 {
+        match self {
+            Self::Coverage { .. } | Self::SelectInQuery(..) | Self::SelectInScan(..) => 5,
+            _ => 3,
+        }
+    }
+
     /// Whether it creates or drops an index.
     pub fn is_change(&self) -> bool {
         matches!(self, Self::Create { .. } | Self::Drop { .. })

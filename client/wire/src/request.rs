@@ -606,14 +606,8 @@ impl Request {
             {
                 2
             }
-            Self::Index {
-                request:
-                    crate::IndexRequest::Coverage { .. }
-                    | crate::IndexRequest::SelectInQuery(..)
-                    | crate::IndexRequest::SelectInScan(..),
-                ..
-            }
-            | Self::Previous { .. }
+            Self::Index { request, .. } => request.protocol(),
+            Self::Previous { .. }
             | Self::LabeledTransaction { .. }
             | Self::ScanAt { .. }
             | Self::CountEvents { .. } => 5,
@@ -650,7 +644,6 @@ impl Request {
             Self::Usage
             | Self::Process
             | Self::Update { .. }
-            | Self::Index { .. }
             | Self::Erase { .. }
             | Self::Erasures(_)
             | Self::KeyspaceStep { step: KeyspaceStep::CompactWithin(_), .. }

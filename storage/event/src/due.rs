@@ -128,6 +128,11 @@ impl Event {
         self.borrow().due_ms().is_some()
     }
 
+    /// Whether it is the put that was written because its value fell due.
+    pub fn has_fallen_due(&self) -> bool {
+        Attributes::last_header(&self.attributes, WAS_DUE_HEADER).is_some()
+    }
+
     /// The put that is written when this one has fallen due. The caller gives it a new stamp. `None`
     /// unless this event is due later.
     pub fn fallen_due(&self) -> Option<Self> {

@@ -146,7 +146,7 @@ impl CutBuilder<'_> {
     }
 
     /// The stamp of the newest stored event that `event`'s request has written to the key.
-    fn earlier_try(&self, event: &Event) -> Result<Option<Stamp>, Error> {
+    pub(super) fn earlier_try(&self, event: &Event) -> Result<Option<Stamp>, Error> {
         if !event.request.is_named() {
             return Ok(None);
         }

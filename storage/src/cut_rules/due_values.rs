@@ -46,4 +46,10 @@ impl CutBuilder<'_> {
         }
         Ok(if puts.is_empty() { conflict(None) } else { (ConditionOutcome::Taken, puts) })
     }
+
+    /// Whether `event` is the put of a value that has fallen due, and not the first one of its write. A
+    /// plain write can get a new stamp after it has fallen due, and then falls due again.
+    pub(super) fn has_fallen_due_before(&self, event: &Event) -> Result<bool, Error> {
+        Ok(event.has_fallen_due() && self.earlier_try(event)?.is_some())
+    }
 }

@@ -8,8 +8,8 @@
 //!   since a cut is in stamp order.
 //! - A late event waits for another cut while retention makes it impossible to tell whether it is
 //!   hidden.
-//! - Marks are computed once, by the replica that makes the cut. Only late events, and those whose
-//!   request has made others, cost a read.
+//! - Marks are computed once, by the replica that makes the cut. Only late events, values that fall
+//!   due, and events whose request has made others cost a read.
 
 use std::cell::LazyCell;
 use std::collections::btree_map::Entry;
@@ -121,7 +121,10 @@ impl CutBuilder<'_> {
             stamps.retain(|stamp| !waiting.contains(stamp));
             return self.make_cut(up_to, &stamps, conditional);
         }
-        events.extend(conditional.iter().map(|event| (event.stamp, Marks::NONE)));
+        for event in &conditional {
+            let marks = if self.has_fallen_due_before(event)? { Marks::AGAIN } else { Marks::NONE };
+            events.push((event.stamp, marks));
+        }
         events.sort_unstable();
         Ok(Cut { up_to, events, conditional })
     }

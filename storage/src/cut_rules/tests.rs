@@ -269,6 +269,23 @@ fn a_retry_is_hidden_unless_a_record_of_its_key_stands_between_its_attempts() {
 }
 
 #[test]
+fn a_write_that_falls_due_a_second_time_is_marked_as_repeated() {
+    let mut attributes = crate::Attributes::default();
+    crate::DueTime::at(5).set(&mut attributes);
+    let pending = Event { attributes: attributes.encode().unwrap(), ..put("k", 10) };
+    let fallen_due = |ms| Event { stamp: stamp(ms), ..pending.fallen_due().unwrap() };
+    let marks_after = |logged: &[Event]| {
+        let mut replica = Fake::new(logged, &[]);
+        let cut =
+            CutBuilder::new(&mut replica, LOG).make_cut(stamp(100), &[], vec![fallen_due(40)]);
+        cut.unwrap().events[0].1
+    };
+    let restamped = Event { stamp: stamp(30), ..pending.clone() };
+    assert_eq!(marks_after(&[pending.clone(), restamped.clone()]), Marks::NONE);
+    assert_eq!(marks_after(&[pending.clone(), fallen_due(20), restamped]), Marks::AGAIN);
+}
+
+#[test]
 fn batches_are_taken_once_and_in_sequence() {
     let batches = [numbered(0, 20), numbered(2, 30), numbered(1, 40), numbered(2, 50)];
     let writes =

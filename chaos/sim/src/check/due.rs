@@ -19,9 +19,11 @@ use starling_wire::{DUE_HEADER, Verdict, WAS_DUE_HEADER};
 
 use super::evidence::seconds;
 use super::expiry::Times;
-use super::queues::lost_from_us;
+use super::queues::{lost_from_us, story};
 use super::{Excuse, Facts, Guarantee, Violation};
-use crate::history::{Attempt, IncidentKind, JobHistory, QueueEnding, QueueHistory, TimedWrite};
+use crate::history::{
+    Attempt, IncidentKind, JobHistory, JobPlace, QueueEnding, QueueHistory, TimedWrite,
+};
 
 /// A value falls due at most this long after its time, in a cluster that has healed, in microseconds.
 const LATE_US: u64 = 3_000_000;
@@ -40,8 +42,9 @@ struct Judge<'a, 'b> {
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
     let queuing = &facts.history.queuing;
-    let jobs = queuing.queues.iter().flat_map(|queue| queue.jobs.values());
-    let mut violations: Vec<_> = jobs.filter_map(|job| cut_short(facts, job)).collect();
+    let jobs = queuing.queues.iter().flat_map(|queue| &queue.jobs);
+    let mut violations: Vec<_> =
+        jobs.filter_map(|(place, job)| cut_short(facts, *place, job)).collect();
     let queues = || queuing.queues.iter().filter(|queue| queue.keyspace == queuing.reminded);
     let Some(first) = queues().next().filter(|_| !queuing.reminders.is_empty()) else {
         return violations;
@@ -105,7 +108,7 @@ pub(super) fn is_selected(queue: &QueueHistory, log: &[Logged], logged: &Logged)
 }
 
 /// A postponed job that is handed out before its delay is over.
-fn cut_short(facts: &Facts<'_>, job: &JobHistory) -> Option<Violation> {
+fn cut_short(facts: &Facts<'_>, place: JobPlace, job: &JobHistory) -> Option<Violation> {
     job.verdicts.iter().find_map(|sent| {
         let (&Verdict::Postpone { delay_ms }, Some(counted_us)) = (&sent.verdict, sent.counted_us)
         else {
@@ -125,7 +128,7 @@ fn cut_short(facts: &Facts<'_>, job: &JobHistory) -> Option<Violation> {
             guarantee: Guarantee::Queues,
             at_us: next.to_us,
             what,
-            evidence: Vec::new(),
+            evidence: story(place, job),
         };
         (next.to_us + APART_US < sent.from_us + 1000 * delay_ms).then_some(violation)
     })

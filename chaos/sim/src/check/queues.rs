@@ -317,7 +317,7 @@ impl Judge<'_, '_> {
 }
 
 /// What happened to a job, for people.
-fn story(place: JobPlace, job: &JobHistory) -> Vec<String> {
+pub(super) fn story(place: JobPlace, job: &JobHistory) -> Vec<String> {
     let or_never = |at_us: Option<u64>| at_us.map_or_else(|| "never".to_owned(), seconds);
     let handouts = job.handouts.iter().take(LINES_MAX).map(|it| {
         format!(
@@ -396,8 +396,12 @@ mod tests {
         };
         let write =
             QueuedWrite { values: vec!["a".into(), "b".into()], from_us: 0, is_acked: true };
-        let queuing =
-            Queuing { queues: vec![queue], written: "", writes: vec![write], calm_until_us: 100 };
+        let queuing = Queuing {
+            queues: vec![queue],
+            writes: vec![write],
+            calm_until_us: 100,
+            ..Queuing::default()
+        };
         let found = check(&Facts::new(&History { queuing, ..History::default() }));
         found.first().map_or_default(|it| it.what.clone())
     }

@@ -138,10 +138,10 @@ impl World {
         }
         match (self.queues.awaited.remove(&id).expect("a request is answered once"), response) {
             (Awaited::Keyspace(name), Response::KeyspaceCreated { .. }) => {
-                _ = self.queues.uncreated.remove(name)
+                _ = self.queues.uncreated.remove(name);
             }
             (Awaited::Reminder(index, attempt), response) => {
-                self.note_reminder(index, attempt, &response)
+                self.note_reminder(index, attempt, &response);
             }
             (Awaited::Creation(queue), Response::Queue(QueueResponse::Settings(_))) => {
                 self.queues.created = self.queues.created.max(queue + 1);

@@ -82,7 +82,7 @@ pub(crate) fn responses() -> [Response; 10] {
             settings: settings(),
             partitions: vec![progress].into(),
             gaps: vec![QueueGaps { missed: 300, log_losses: 1 }].into(),
-            filter: crate::selections::filter(),
+            filter: crate::selections::filter().into(),
         },
     ];
     responses.map(Response::Queue)

@@ -174,8 +174,7 @@ fn requests() -> Vec<Request> {
     requests.extend(crate::erasing::requests(self::version().stamp));
     requests.extend(crate::fields::requests(&self::version()));
     requests.extend([crate::retries::request(), crate::counts::request()]);
-    requests.extend(crate::selections::requests());
-    requests
+    [requests, crate::selections::requests()].concat()
 }
 
 fn requests_of_protocol_4() -> Vec<Request> {
@@ -418,15 +417,23 @@ fn responses() -> Vec<Response> {
     let mut process = NodeProcess::default();
     (process.http_url, process.memory_bytes) = (Some("http://db-1:7400".into()), Some(NUMBERS[3]));
     responses.extend([Response::Users(users), Response::Load(load()), Response::Process(process)]);
-    responses
-        .extend(crate::backup::responses(&Row { key: b"k".to_vec().into(), version: version() }));
+    let saved = Row { key: b"k".to_vec().into(), version: version() };
+    responses.extend(crate::backup::responses(&saved));
     let (offset, revision) = (Some(NUMBERS[3]), None);
     responses.push(Response::Appended { partition: 3, stamp: stamp(5).into(), offset, revision });
     responses.extend(crate::erasing::responses(version().stamp));
     responses.extend(responses_of_protocol_4());
-    responses.extend(crate::fields::responses(version()));
-    responses.extend(crate::selections::responses(version()));
-    [responses, crate::retries::responses(version().stamp), crate::counts::responses()].concat()
+    [responses, responses_about_values()].concat()
+}
+
+fn responses_about_values() -> Vec<Response> {
+    [
+        crate::fields::responses(version()),
+        crate::selections::responses(version()),
+        crate::retries::responses(version().stamp),
+        crate::counts::responses(),
+    ]
+    .concat()
 }
 
 fn load() -> NodeLoad {

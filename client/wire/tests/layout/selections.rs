@@ -8,10 +8,10 @@ use starling_wire::{
     Version,
 };
 
-pub(crate) fn filter() -> Box<JobFilter> {
+pub(crate) fn filter() -> JobFilter {
     let kinds = [EventKind::Put, EventKind::Delete, EventKind::Expire, EventKind::Erase];
     let filter = JobFilter::new().prefix("order/").kinds(kinds).became("state", "2");
-    Box::new(filter.new_value(Conditions::new().min("total", 300)))
+    filter.new_value(Conditions::new().min("total", 300))
 }
 
 pub(crate) fn requests() -> Vec<Request> {
@@ -39,7 +39,7 @@ pub(crate) fn requests() -> Vec<Request> {
     ];
     let postponed = (JobReceipt::new(3, 70_000, 2, 300, 301), Verdict::Postpone { delay_ms: 300 });
     let of_queue = [
-        QueueRequest::CreateFiltered(Vec::new().into(), filter()),
+        QueueRequest::CreateFiltered(Vec::new().into(), filter().into()),
         QueueRequest::ListJobs { stage: JobStage::Running, after: None, limit: 300 },
         QueueRequest::ListJobs { stage: JobStage::Waiting, after: Some((3, 300)), limit: 1 },
         QueueRequest::ListDue { after: Some((70_000, Stamp::ZERO.into())), limit: 300 },

@@ -13,7 +13,6 @@ use super::QueueArg;
 use crate::Failure;
 use crate::data::{action_name, previous_line};
 use crate::output::{Out, count, printable};
-use crate::selection::FilterArgs;
 
 #[derive(Debug, Args)]
 pub(crate) struct ReceiveArgs {
@@ -28,8 +27,6 @@ pub(crate) struct ReceiveArgs {
     /// Show with each job the value that its key had before.
     #[arg(long)]
     previous: bool,
-    #[command(flatten)]
-    filter: FilterArgs,
 }
 
 #[derive(Debug, Args)]
@@ -78,8 +75,7 @@ pub(crate) struct ExtendArgs {
 }
 
 pub(super) async fn receive(client: &Client, out: Out, args: &ReceiveArgs) -> Result<(), Failure> {
-    let queue = args.queue.with_filter(client, &args.filter);
-    for job in queue.receive().max(args.max).wait(args.wait).await? {
+    for job in args.queue.of(client).receive().max(args.max).wait(args.wait).await? {
         let (mut shown, mut text) = (job_json(&job), job_line(&job));
         if args.previous {
             let previous = job.previous_value().await?;

@@ -306,21 +306,14 @@ impl Writer {
             }
             StorageRequest::Usage => self.answer(self.storage.usage(), StorageAnswer::Usage),
             StorageRequest::LogSizes => self.log_sizes(),
-            StorageRequest::AgeTime { now_ms, features } => {
- self.tell_time(now_ms, features) }
+            StorageRequest::AgeTime { now_ms, features } => self.tell_time(now_ms, features),
             StorageRequest::Hints { target, after, bytes_max } => {
-                self.answer(self.storage.hints(target, after, bytes_max), |page| {
-                    let HintPage { hints, up_to, lost, held } = page;
-                    if lost > 0 {
-                        tracing::error!(target: LOG_TARGET, %target, up_to, lost, "damaged hints are passed over");
-                    }
-                    StorageAnswer::Hints { hints, up_to, held }
-                })
+                let page = self.storage.hints(target, after, bytes_max);
+                self.answer(page, |page| hints_answer(target, page))
             }
-            StorageRequest::Attempt { partition, keyspace, key, request } => {
-                self.attempt((partition, keyspace, &key), request)
-                    .unwrap_or_else(|error| StorageAnswer::Failed(self.failure(&error)))
-            }
+            StorageRequest::Attempt { partition, keyspace, key, request } => self
+                .attempt((partition, keyspace, &key), request)
+                .unwrap_or_else(|error| StorageAnswer::Failed(self.failure(&error))),
             StorageRequest::Reached { keyspace, next, since } => {
                 self.answer(self.storage.reached(keyspace, next, since), StorageAnswer::Reached)
             }
@@ -341,7 +334,9 @@ impl Writer {
             StorageRequest::Get { .. }
             | StorageRequest::Versions { .. }
             | StorageRequest::Scan { .. }
-            | StorageRequest::Range(_) | StorageRequest::RangeAcross(_) | StorageRequest::GetAcross(..)
+            | StorageRequest::Range(_)
+            | StorageRequest::RangeAcross(_)
+            | StorageRequest::GetAcross(..)
             | StorageRequest::Records { .. }
             | StorageRequest::Jobs { .. }
             | StorageRequest::Replaced(..)
@@ -687,3 +682,11 @@ fn failure(damage: &DamageLog, error: &Error) -> StorageFailure {
 
 #[cfg(test)]
 mod tests;
+
+fn hints_answer(target: NodeId, page: HintPage) -> StorageAnswer {
+    let HintPage { hints, up_to, lost, held } = page;
+    if lost > 0 {
+        tracing::error!(target: LOG_TARGET, %target, up_to, lost, "damaged hints are passed over");
+    }
+    StorageAnswer::Hints { hints, up_to, held }
+}

@@ -57,20 +57,7 @@ pub(super) fn read(
         }
         StorageRequest::Versions { .. } => versions(view, request, deadline),
         StorageRequest::Scan { .. } => scan(view, request, deadline),
-        StorageRequest::Changes { from, limit, bytes_max } => {
-            // The end is read first: the log may grow meanwhile, and nothing before the end may
-            // seem to be missing.
-            let (_, end) = view.change_range();
-            let changes = view.changes(from, limit, bytes_max);
-            match changes {
-                Ok(changes) => Ok(StorageAnswer::Changes {
-                    changes: super::records::of_changes(changes, bytes_max),
-                    end,
-                }),
-                Err(Error::Gap { first, .. }) => Ok(StorageAnswer::ChangesGap { first, end }),
-                Err(error) => Err(error),
-            }
-        }
+        StorageRequest::Changes { from, limit, bytes_max } => changes(view, from, limit, bytes_max),
         StorageRequest::ChangesAt { stamp } => Ok(StorageAnswer::Sequence(view.changes_at(stamp)?)),
         StorageRequest::Log { log, from, limit, bytes_max } => {
             let LogSlice { first, events, end } = view.whole_log(log, from, limit, bytes_max)?;
@@ -121,6 +108,21 @@ pub(super) fn read(
         | StorageRequest::Erasures(_)
         | StorageRequest::Logs { .. }
         | StorageRequest::Status => panic!("it is executed elsewhere"),
+    }
+}
+
+/// A page of the change log.
+fn changes(view: &View, from: u64, limit: usize, bytes_max: usize) -> Result<StorageAnswer, Error> {
+    // The end is read first: the log may grow meanwhile, and nothing before the end may seem to be
+    // missing.
+    let (_, end) = view.change_range();
+    match view.changes(from, limit, bytes_max) {
+        Ok(changes) => {
+            let changes = super::records::of_changes(changes, bytes_max);
+            Ok(StorageAnswer::Changes { changes, end })
+        }
+        Err(Error::Gap { first, .. }) => Ok(StorageAnswer::ChangesGap { first, end }),
+        Err(error) => Err(error),
     }
 }
 

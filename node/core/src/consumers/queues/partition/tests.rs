@@ -448,6 +448,24 @@ fn a_postponed_job_keeps_its_attempt_and_its_place_in_its_key() {
 }
 
 #[test]
+fn a_late_verdict_under_an_earlier_lease_does_not_end_a_postponement() {
+    let mut rig = Rig::new(b"a", &[]);
+    let mut leases = Vec::new();
+    for delay_ms in [0, 500] {
+        assert_eq!(rig.take(), Some((0, 1)));
+        leases.push(rig.leases[&(0, 1)]);
+        rig.judge((0, 1), Verdict::Postpone { delay_ms });
+        rig.write(true);
+    }
+    rig.leases.insert((0, 1), leases[0]);
+    rig.judge((0, 1), retry(0));
+    rig.write(true);
+    assert_eq!(rig.take(), None);
+    rig.wait(500);
+    assert_eq!(rig.take(), Some((0, 1)));
+}
+
+#[test]
 fn only_jobs_that_wait_briefly_fill_their_partition() {
     for (delay_ms, next) in [(59_999, None), (60_000, Some((2, 1)))] {
         let mut rig = Rig::new(b"abc", &[QueueSetting::UnfinishedMax(2)]);

@@ -97,7 +97,14 @@ impl Partition {
     /// Whether this attempt is the job's current one, and the job has no lease with another id. The
     /// attempt's own lease may be unknown here, because another node may have granted it.
     pub(crate) fn may_hold(&self, attempt: Attempt) -> bool {
+        // A postponed job keeps the number of its attempt, so it can have several earlier leases.
+        let is_postponed = self.stored.postponed.contains_key(&attempt.offset)
+            && matches!(
+                self.window.get(attempt.offset),
+                Some((_, Stage::Pausing(_) | Stage::Resting(_)))
+            );
         self.stored.is_current(attempt)
+            && !is_postponed
             && self.holder(attempt.offset).is_none_or(|lease| lease == attempt.lease)
     }
 

@@ -355,7 +355,7 @@ impl PartitionDriver {
                 self.is_beginning = true;
             }
             ReadKind::Look => {
-                self.inspections.handle_page(&mut self.partition, &page, &record.settings)
+                self.inspections.handle_page(&mut self.partition, &page, &record.settings);
             }
             ReadKind::Count | ReadKind::Seek | ReadKind::Due => {
                 unreachable!("it is not answered with events")

@@ -119,7 +119,7 @@ impl Inspections {
         match partition.look(page, settings, &mut search.unread) {
             Look::Job(written_ms) => self.finish_search(written_ms),
             Look::NoJobBefore { offset, .. } if search.pages < LOOKED_PAGES_MAX => {
-                search.from = offset
+                search.from = offset;
             }
             Look::NoJobBefore { written_ms, .. } => self.finish_search(Some(written_ms)),
         }
