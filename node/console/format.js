@@ -29,3 +29,5 @@ export function duration(ms) {
 
 /** The time of a stamp, in UTC. @param {string} stamp */
 export const time = (stamp) => new Date(parseInt(stamp)).toISOString().replace("T", " ");
+/** A time as the API has it. @param {string} text */
+export const isoTime = (text) => text.replace("T", " ");

@@ -15,10 +15,11 @@ import { keyspaces } from "./views/keyspaces.js";
 import { queue } from "./views/queue.js";
 import { queues } from "./views/queues.js";
 import { ring } from "./views/ring.js";
+import { transaction } from "./views/transaction.js";
 import { empty, problem } from "./widgets.js";
 
 /** @type {Map<string, View>} */
-const views = new Map(Object.entries({ cluster, ring, keyspaces, keyspace, key, changes, groups, group, queues, queue }));
+const views = new Map(Object.entries({ cluster, ring, keyspaces, keyspace, key, changes, groups, group, queues, queue, transaction }));
 const main = /** @type {HTMLElement} */ (document.querySelector("main"));
 const logout = /** @type {HTMLElement} */ (document.querySelector("#logout"));
 let shown = new AbortController();

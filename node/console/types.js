@@ -3,7 +3,7 @@
 /**
  * @typedef {string | {base64: string}} Bytes
  * @typedef {{stamp: string, action: string, payload: Bytes, headers: [string, Bytes | null][],
- *   revision?: number, continued?: boolean, erased?: boolean, expired?: boolean, expires?: string, time_left_ms?: number}} Version
+ *   revision?: number, continued?: boolean, erased?: boolean, expired?: boolean, expires?: string, due?: string, time_left_ms?: number}} Version
  * @typedef {Version & {key: Bytes}} Row
  * @typedef {Row & {partition: number, offset: number}} Change
  * @typedef {{name: string, replication: number, partitions: number, write_level: string, read_level: string,
@@ -49,10 +49,11 @@
  *   missed: number, log_losses: number, oldest: string | null, full: boolean}} QueueCounts
  * @typedef {{from_latest: boolean, unordered: boolean, lease_ms: number, attempts: number, backoff_ms: number,
  *   backoff_ms_max: number, unfinished_max: number, paused: boolean}} QueueSettings
- * @typedef {QueueName & QueueCounts & {settings: QueueSettings,
+ * @typedef {QueueName & QueueCounts & {settings: QueueSettings, filter?: object,
  *   partitions: (QueueCounts & {partition: number, offset: number, end: number})[]}} Queue
  * @typedef {{partition: number, offset: number, key: Bytes, stamp: string, attempts: number, error: string, died: string,
  *   in_log: boolean, event: Version | null}} DeadLetter
+ * @typedef {{partition?: number, offset?: number, key: Bytes | null, attempt: number, until: string, error: string}} OpenJob
  *
  * A view gets the query of its address, and a signal that is aborted when the user leaves it.
  * @typedef {(query: URLSearchParams, signal: AbortSignal) => Node[]} View

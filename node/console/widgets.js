@@ -62,6 +62,22 @@ export function table(columns, rows, none = "") {
   return box("scroll", h("table", {}, h("thead", {}, head), h("tbody", {}, ...body)));
 }
 
+/** The button that shows more below its row of a table. @param {string} name What the row is about. @param {() => Child[]} details */
+export function opener(name, details) {
+  const toggle = h("button", { type: "button", className: "opener", ariaLabel: `Open ${name}`, ariaExpanded: "false" });
+  const content = h("td", { className: "opened" });
+  const opened = h("tr", {}, content);
+  toggle.onclick = () => {
+    const row = toggle.closest("tr");
+    toggle.ariaExpanded = String(!opened.isConnected);
+    if (opened.isConnected || !row) return opened.remove();
+    content.colSpan = row.cells.length;
+    content.replaceChildren(box("stack", ...details()));
+    row.after(opened);
+  };
+  return toggle;
+}
+
 /** Shows what `load` returns, or its error. @param {() => Promise<Child[]>} load */
 export function loaded(load) {
   const content = box("stack", empty("Loading…"));

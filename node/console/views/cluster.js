@@ -1,11 +1,12 @@
 // The health of the nodes, their rates and latencies, and the hottest keys.
 
 /** @import {Catalog, Finding, Health, Hot, NodeLoad, Process, Status, View} from "../types.js" */
+import { address } from "../address.js";
 import { get } from "../api.js";
 import { chart } from "../chart.js";
 import { box, h } from "../dom.js";
 import { compact, duration, latency, size, sum } from "../format.js";
-import { badge, card, colour, dotted, heading, live, notice, table, tiles } from "../widgets.js";
+import { badge, card, colour, dotted, heading, link, live, notice, table, tiles } from "../widgets.js";
 import { erasures } from "./erasures.js";
 import { hotKeys } from "./hot.js";
 
@@ -49,7 +50,7 @@ function transactions(status) {
     it.waiting ? duration(it.longest_wait_ms) : "–",
     ...[it.committed, it.refused, it.resolved].map((count) => compact(count)),
   ]);
-  return [card("Transactions", table(["Node", "#Running", "#Waiting for a lock", "#Longest wait", "#Done", "#Refused", "#Overdue"], rows))];
+  return [card("Transactions", table(["Node", "#Running", "#Waiting for a lock", "#Longest wait", "#Done", "#Refused", "#Overdue"], rows), link(address("transaction"), "Find a transaction by its id"))];
 }
 
 /** A backup may have left out some keyspaces. @param {Catalog} catalog @returns {[string, string]} */

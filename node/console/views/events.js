@@ -1,12 +1,19 @@
 // The history of a key as a stream of events, each complete in itself.
 
 /** @import {Version} from "../types.js" */
+import { address } from "../address.js";
 import { pretty, show } from "../bytes.js";
 import { box, h } from "../dom.js";
-import { data, note } from "../widgets.js";
+import { data, link, note } from "../widgets.js";
 
-/** @param {Version} version */
-export const headerLines = (version) => version.headers.map(([name, value]) => h("p", {}, data(`${show(name)}: ${show(value ?? "")}`)));
+export const TRANSACTION_HEADER = "starling.transaction";
+
+/** The id of a transaction leads to its events. @param {Version} version */
+export const headerLines = ({ headers, stamp }) =>
+  headers.map(([name, value]) => {
+    const line = data(`${show(name)}: ${show(value ?? "")}`);
+    return h("p", {}, name === TRANSACTION_HEADER && typeof value === "string" ? link(address("transaction", { id: value, at: stamp }), line) : line);
+  });
 
 /** The time and the counter of its stamp as one number. @param {Version} version */
 const packed = ({ stamp }) => stamp.split(/[.@]/, 2).map(BigInt).reduce((time, counter) => (time << 16n) | counter);

@@ -13,6 +13,7 @@ import { differences } from "./versions.js";
 
 const PAGE = 20;
 const TTL_HEADER = "starling.ttl";
+const WAS_DUE_HEADER = "starling.was_due";
 /** They describe the bytes of a binary value, and would be false of a text in its place. */
 const OF_BYTES = ["content-type", "content-encoding"];
 
@@ -43,7 +44,7 @@ function actions(path, key, newest) {
     const value = h("textarea", { value: visible(text) });
     const isSpelled = value.value !== text;
     const dropped = newest.headers.map(([name]) => name).filter((name) => typeof newest.payload !== "string" && OF_BYTES.includes(name.toLowerCase()));
-    const kept = newest.headers.filter(([name]) => name !== TTL_HEADER && !dropped.includes(name));
+    const kept = newest.headers.filter(([name]) => name !== TTL_HEADER && name !== WAS_DUE_HEADER && !dropped.includes(name));
     const notes = [isSpelled && "A code such as \\u{d} is saved as the character with that number.", dropped.length > 0 && `This removes ${dropped.join(" and ")}.`];
     const ttl = ttlInput(show(newest.headers.findLast(([name]) => name === TTL_HEADER)?.[1] ?? ""));
     const put = async () => {
@@ -109,6 +110,7 @@ async function versions(keyspace, key, at, look) {
     hasExpired ? empty("The value has expired.") : shown.action === "put" ? h("pre", {}, pretty(shown.payload)) : empty(`The key is ${shown.erased ? "erased" : "deleted"}.`),
     !shown.expired && h("p", { className: "muted" }, `Written at ${time(shown.stamp)}, with the stamp ${shown.stamp}`),
     expiry(shown),
+    shown.due && h("p", { className: "muted" }, `Due at ${shown.due.replace("T", " ")}`),
     ...headerLines(shown),
     !at && box("row", ...(keyspace.mayWrite ? actions(path, key, newest) : []), eraser(keyspace, key)),
   );

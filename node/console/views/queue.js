@@ -1,4 +1,4 @@
-// One work queue: its backlog, settings, partitions and dead letters.
+// One work queue: its backlog, rates, settings, jobs, dead letters and partitions.
 
 /** @import {Queue, View} from "../types.js" */
 import { address, go } from "../address.js";
@@ -6,9 +6,13 @@ import { get, request } from "../api.js";
 import { show } from "../bytes.js";
 import { box, fill, h } from "../dom.js";
 import { count, duration, number } from "../format.js";
-import { askName, badge, button, card, form, heading, link, live, loaded, notice, table, tiles } from "../widgets.js";
+import { askName, badge, button, card, data, form, heading, link, live, loaded, notice, table, tiles } from "../widgets.js";
 import { deadLetters } from "./dead.js";
+import { openJobs } from "./jobs.js";
+import { queueCharts } from "./queue-rates.js";
 import { askAlter, oldestAge, putQueue, queuePath, stateBadge } from "./queues.js";
+
+const FILTER_SHOWN_MAX = 1000;
 
 /** @param {number} ms */
 const span = (ms) => (ms < 10_000 && ms % 1000 ? `${ms} ms` : duration(ms));
@@ -33,7 +37,8 @@ function settingsCard(queue) {
   const list = h("dl", {}, ...shown.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))));
   const toggle = () => putQueue(queue, "alter", { paused: !settings.paused }).then(() => go());
   const pause = h("button", {}, settings.paused ? "Resume" : "Pause");
-  return card("Settings", list, form("row", toggle, pause, button("Alter", () => askAlter(queue)), button("Drop queue", () => askDrop(queue), "danger")));
+  const filter = queue.filter && h("p", {}, "Its filter is ", data(show(JSON.stringify(queue.filter), FILTER_SHOWN_MAX)));
+  return card("Settings", list, filter, form("row", toggle, pause, button("Alter", () => askAlter(queue)), button("Drop queue", () => askDrop(queue), "danger")));
 }
 
 /** @param {Queue} queue */
@@ -73,17 +78,19 @@ export function queue(query, signal) {
   const path = queuePath(name);
   // At the end of the page, because there may be hundreds.
   const partitions = box("stack");
+  const charts = queueCharts();
   const load = async () => {
     /** @type {Queue} */
     const described = await get(path);
     fill(partitions, partitionsCard(described));
-    return summary(described);
+    return [...summary(described), charts(described)];
   };
   return [
     heading(show(name.queue), link(address("queues"), "All queues"), " · ", link(address("keyspace", { name: name.keyspace }), show(name.keyspace))),
     live(signal, load),
     loaded(async () => [settingsCard(await get(path))]),
-    deadLetters(name, query.get("cursor") ?? ""),
+    openJobs(name),
+    deadLetters(name, { text: query.get("text") ?? "", cursor: query.get("cursor") ?? "" }),
     partitions,
   ];
 }

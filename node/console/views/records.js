@@ -3,10 +3,10 @@
 /** @import {Row} from "../types.js" */
 import { keyAddress } from "../address.js";
 import { pretty, show } from "../bytes.js";
-import { box, h } from "../dom.js";
+import { h } from "../dom.js";
 import { count, time } from "../format.js";
 import { leaves, members, textAt } from "../json.js";
-import { data, empty, link, note, table } from "../widgets.js";
+import { data, empty, link, note, opener, table } from "../widgets.js";
 import { headerLines } from "./events.js";
 
 const COLUMNS_MAX = 6;
@@ -30,22 +30,6 @@ function columnsOf(objects, searched, text) {
   return [...new Map(paths.map((path) => [JSON.stringify(path), path])).values()];
 }
 
-/** The button that shows the whole record below its row. @param {Row} record */
-function opener(record) {
-  const toggle = h("button", { type: "button", className: "opener", ariaLabel: `Open ${show(record.key, CELL_MAX)}`, ariaExpanded: "false" });
-  const content = h("td", { className: "opened" });
-  const opened = h("tr", {}, content);
-  toggle.onclick = () => {
-    const row = toggle.closest("tr");
-    toggle.ariaExpanded = String(!opened.isConnected);
-    if (opened.isConnected || !row) return opened.remove();
-    content.colSpan = row.cells.length;
-    content.replaceChildren(box("stack", h("pre", {}, pretty(record.payload)), ...headerLines(record)));
-    row.after(opened);
-  };
-  return toggle;
-}
-
 /** @param {string} keyspace @param {Row[]} records @param {{fields: string[][], text: string}} searched @param {string} none */
 export function recordTable(keyspace, records, searched, none) {
   if (!records.length) return [empty(none)];
@@ -58,7 +42,7 @@ export function recordTable(keyspace, records, searched, none) {
   // A word joiner keeps a field's own `#` from being read as the mark for numbers.
   const names = paths.map((path) => (hasNumbers(path) ? "#" : "") + show(path.join("."), CELL_MAX).replace(/^#/, "\u2060#"));
   const rows = records.map((record, at) => [
-    h("span", {}, opener(record), link(keyAddress(keyspace, record.key), data(show(record.key)))),
+    h("span", {}, opener(show(record.key, CELL_MAX), () => [h("pre", {}, pretty(record.payload)), ...headerLines(record)]), link(keyAddress(keyspace, record.key), data(show(record.key)))),
     ...paths.map((path) => cell(textAt(objects[at], path))),
     ...(hasOthers ? [!objects[at]?.size && data(show(record.payload))] : []),
     time(record.stamp),

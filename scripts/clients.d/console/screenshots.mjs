@@ -35,7 +35,28 @@ for (const amounts of [[100], [-40, -2]]) {
 }
 for (const method of ["PUT", "DELETE"]) await api(method, "keyspaces/scratch");
 await cluster("starling", "backup", "create", `${process.env.STARLING_CLUSTER_DIR}/backups`);
-await pause(WARM_UP_MS);
+
+/** A worker for the stronger quakes. Some of its jobs die, and some wait for a retry. */
+async function alert() {
+  const path = "keyspaces/quakes/queues/alerts";
+  await api("PUT", path, JSON.stringify({ filter: { min: { mag: 1 } } }));
+  /** @param {{key: string, receipt: string, offset: number}} job */
+  const verdictOn = ({ key, receipt, offset }) => {
+    if (offset % 31 === 0) return { receipt, verdict: "retry", error: "HTTPError: 503 Service Unavailable", delay_ms: 600_000 };
+    if (offset % 9 !== 0) return { receipt, verdict: "ack" };
+    return { receipt, verdict: "give_up", error: offset % 2 ? `KeyError: no region for quake ${key.slice(2)}` : "ValueError: the depth is negative" };
+  };
+  while (isRunning) {
+    const { jobs } = JSON.parse(await api("POST", `${path}/receive?max=20&wait_ms=500`));
+    if (jobs.length > 0) await api("POST", `${path}/settle`, JSON.stringify({ verdicts: jobs.map(verdictOn) }));
+  }
+}
+load.push(alert());
+const watcher = await browser.newPage({ viewport: { width: 1280, height: 1080 } });
+await pause(WARM_UP_MS / 3);
+await open(watcher, "queue?keyspace=quakes&name=alerts");
+await pause((2 * WARM_UP_MS) / 3);
+await watcher.screenshot({ path: `${process.argv[2]}/queue-rates.png` });
 
 const views = ["cluster", "ring", "keyspaces", "keyspace?name=orders", "key?keyspace=orders&key=order/1", "changes?keyspace=orders&from=5s", "groups", "group?name=billing"];
 for (const look of ["light", "dark", "narrow"]) {
@@ -57,6 +78,14 @@ for (const look of ["light", "dark", "narrow"]) {
   await open(page, "key?keyspace=ledger&key=account/7");
   await page.locator(".append").first().waitFor();
   await page.screenshot({ path: `${process.argv[2]}/events-${look}.png` });
+  await open(page, "queue?keyspace=quakes&name=alerts");
+  await page.locator("summary").first().click();
+  await page.locator("details .opener").first().click();
+  await page.screenshot({ path: `${process.argv[2]}/queue-${look}.png`, fullPage: true });
+  await open(page, "key?keyspace=accounts&key=7");
+  await page.getByRole("link", { name: "starling.transaction:" }).first().click();
+  await page.getByText("2 events").waitFor();
+  await page.screenshot({ path: `${process.argv[2]}/transaction-${look}.png` });
   await open(page, "keyspaces");
   await page.getByRole("button", { name: "New keyspace" }).click();
   await page.screenshot({ path: `${process.argv[2]}/create-${look}.png` });

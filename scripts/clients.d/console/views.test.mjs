@@ -210,7 +210,8 @@ test("a queue is created, paused and dropped, and its dead letters are retried a
     await api("POST", `${path}/settle`, JSON.stringify({ verdicts: [{ receipt, verdict: "give_up", error: HOSTILE }] }));
     while (!JSON.parse(await api("GET", `${path}/dead`)).letters.length) await page.waitForTimeout(50);
     await press("Refresh");
-    await see(HOSTILE);
+    await page.locator("summary", { hasText: HOSTILE }).click();
+    await press(`Open ${HOSTILE}`);
   };
   await api("PUT", "keyspaces/parcels", '{"partitions":2}');
   await put("parcels", HOSTILE, HOSTILE);
@@ -233,6 +234,60 @@ test("a queue is created, paused and dropped, and its dead letters are retried a
   await press("Drop queue");
   await enter("to confirm", "shipping");
   await see("No queues yet.");
+});
+
+test("single jobs are run and given up, and dead letters are grouped, filtered and retried together", async () => {
+  const path = "keyspaces/mails/queues/send";
+  await api("PUT", "keyspaces/mails", '{"partitions":2}');
+  await api("PUT", path, JSON.stringify({ filter: { kinds: ["put"] } }));
+  const operations = Array.from({ length: 97 }, (_, at) => ({ action: "put", key: `mail/${at}`, payload: HOSTILE }));
+  await api("POST", "keyspaces/mails/batch", JSON.stringify({ operations: [...operations, { action: "put", key: HOSTILE, due: "1d" }] }));
+  /** @param {{key: string, receipt: string}} job */
+  const verdictOn = ({ key, receipt }) => {
+    if (key === "mail/0") return { receipt, verdict: "retry", error: HOSTILE, delay_ms: 3_600_000 };
+    return { receipt, verdict: "give_up", error: key.endsWith("7") ? "no address" : `timeout of ${key}` };
+  };
+  for (let left = operations.length; left > 0; ) {
+    const { jobs } = JSON.parse(await api("POST", `${path}/receive?max=100&wait_ms=30000`));
+    await api("POST", `${path}/settle`, JSON.stringify({ verdicts: jobs.map(verdictOn) }));
+    left -= jobs.length;
+  }
+  await open(page, "queue?keyspace=mails&name=send");
+  await see("no address");
+  assert.deepEqual(await page.locator("summary .badge").allTextContents(), ["87", "9"]);
+  assert.ok((await page.evaluate(() => document.body.scrollHeight)) < 2000);
+  await page.getByRole("img", { name: "Events per second" }).waitFor();
+
+  await see(HOSTILE);
+  await press("Run now");
+  await press("Run the job");
+  assert.equal(JSON.parse(await api("POST", `${path}/receive?wait_ms=30000`)).jobs[0].key, "mail/0");
+  await press("Due later");
+  await see(HOSTILE);
+  await press("Give up");
+  await press("Give up the job");
+  await see("No jobs are due later.");
+
+  await enter("Key or error contains", "ADDRESS");
+  await page.locator("summary", { hasText: "timeout" }).waitFor({ state: "detached" });
+  await press("Retry all");
+  await press("Retry the letters");
+  await see("None on this page matches.");
+  assert.equal(JSON.parse(await api("GET", path)).dead, 87);
+});
+
+test("the id of a transaction leads to its events in all keyspaces", async () => {
+  const keyspaces = ["debits", "credits"];
+  for (const keyspace of keyspaces) await api("PUT", `keyspaces/${keyspace}`, '{"conditional_only":true,"partitions":2}');
+  const transfer = (/** @type {string} */ key) => api("POST", "transaction", JSON.stringify({ steps: keyspaces.map((keyspace) => ({ action: "put", keyspace, key, payload: HOSTILE })) }));
+  const { request: id } = JSON.parse(await transfer("one"));
+  await transfer("other");
+  await open(page, "key?keyspace=debits&key=one");
+  await follow(`starling.transaction: ${id}`);
+  await see("2 events");
+  assert.deepEqual((await page.locator(".event strong").allTextContents()).sort(), ["credits", "debits"]);
+  await enter("Since", "1m");
+  await see("2 events");
 });
 
 test("the tail pauses, and goes on when its node is killed and restarted", async () => {
