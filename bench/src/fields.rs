@@ -20,7 +20,7 @@ const ROWS: u32 = 10;
 const QUERIES: u32 = 200;
 const QUERY_TIMEOUT: Duration = Duration::from_mins(30);
 
-type Outcome<T> = Result<T, Box<dyn Error>>;
+pub(crate) type Outcome<T> = Result<T, Box<dyn Error>>;
 
 /// `starling-bench fields`.
 #[derive(Clone, Debug, Args)]
@@ -115,7 +115,7 @@ async fn put(keyspace: &Keyspace, number: u32, group: u32) -> Result<(), ClientE
 }
 
 /// How long a request for each number below `count` takes.
-async fn each(
+pub(crate) async fn each(
     count: u32,
     request: impl AsyncFn(u32) -> Result<(), ClientError>,
 ) -> Outcome<Duration> {

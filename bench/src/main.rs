@@ -9,6 +9,7 @@ mod hot;
 mod load;
 mod report;
 mod ring;
+mod selecting;
 mod transactions;
 mod workload;
 
@@ -41,6 +42,8 @@ enum Command {
     Expiry(Box<expiry::ExpiryArgs>),
     /// Update one counter of a running cluster, and build and query secondary indexes.
     Fields(Box<fields::FieldsArgs>),
+    /// Measure jobs that are due later, and queues with filters, on a running cluster.
+    Selecting(Box<selecting::SelectingArgs>),
     /// Compare transactions on a running cluster with appends and updates.
     Transactions(Box<load::LoadArgs>),
     /// Grow, heal and shrink a cluster of `scripts/cluster` under load, and print what clients notice.
@@ -56,6 +59,7 @@ fn main() -> ExitCode {
         Command::Load(args) => load(&args),
         Command::Expiry(args) => expiry::run(&args),
         Command::Fields(args) => block_on(Box::pin(fields::run(&args))),
+        Command::Selecting(args) => block_on(Box::pin(selecting::run(&args))),
         Command::Transactions(args) => block_on(Box::pin(transactions::run(&args))),
         Command::Hot(args) => hot::run(&args),
         Command::Ring(args) => block_on(ring::run(&args)),

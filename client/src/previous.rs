@@ -30,7 +30,7 @@ pub enum PreviousValue {
     Nothing,
     /// The key had this value.
     Value(Version),
-    /// The key's history no longer tells, because of retention or an erasure.
+    /// Unknown, because retention or an erasure has removed that part of the key's history.
     NotKept,
 }
 
@@ -58,8 +58,8 @@ pub(crate) enum Reader {
     Worker,
 }
 
-/// The previous values of the first events at these partitions and offsets: of at least one, and of as
-/// many as fit into a few MiB.
+/// The previous values for a prefix of these partitions and offsets: at least one, and as many as fit
+/// into a few MiB.
 pub(crate) async fn find(
     keyspace: &Handle,
     places: &[(u32, u64)],
@@ -75,7 +75,7 @@ pub(crate) async fn find(
         }
     }
     let asked = by_partition.into_iter().map(|(partition, offsets)| async move {
-        (partition, ask_replicas(keyspace, partition, offsets, reader).await)
+        (partition, ask_in_partition(keyspace, partition, offsets, reader).await)
     });
     let mut answers = stream::iter(asked.collect::<Vec<_>>()).buffered(PARTITIONS_AT_ONCE);
     let (mut found, mut bytes) = (BTreeMap::new(), 0);
@@ -90,6 +90,24 @@ pub(crate) async fn find(
     Ok(places.iter().map_while(next_of).map(PreviousValue::of).collect())
 }
 
+async fn ask_in_partition(
+    keyspace: &Handle,
+    partition: u32,
+    offsets: Vec<u64>,
+    reader: Reader,
+) -> Result<Vec<Replaced>, ClientError> {
+    let Handle { client, name } = keyspace;
+    if client.routing().logs(name).is_some() {
+        match ask_replicas(keyspace, partition, offsets.clone(), reader).await {
+            // The keyspace may have been dropped and created again since the last refresh.
+            Err(error) if error.kind() == ErrorKind::ChangeRequest => {}
+            answer => return answer,
+        }
+    }
+    client.find_keyspace(name).await?;
+    ask_replicas(keyspace, partition, offsets, reader).await
+}
+
 /// Asks the home replicas of a partition in turn, until one answers or the client's timeout is over.
 async fn ask_replicas(
     Handle { client, name }: &Handle,
@@ -97,9 +115,6 @@ async fn ask_replicas(
     offsets: Vec<u64>,
     reader: Reader,
 ) -> Result<Vec<Replaced>, ClientError> {
-    if client.routing().logs(name).is_none() {
-        client.find_keyspace(name).await?;
-    }
     let id = client.routing().logs(name).map_or(0, |(id, _)| id);
     let for_jobs = reader == Reader::Worker;
     let request = PreviousRequest { keyspace: id, partition, offsets: offsets.into(), for_jobs };
@@ -129,7 +144,7 @@ async fn ask_replicas(
         {
             return Err(error);
         }
-        // A replica that is only a moment behind has answered, and stays a good choice.
+        // Do not avoid a replica that has answered, but is slightly behind.
         if !matches!(error, ClientError::NothingHappened { last: Some(_), .. }) {
             client.nodes.cool(node);
         }

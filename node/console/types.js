@@ -53,7 +53,7 @@
  *   partitions: (QueueCounts & {partition: number, offset: number, end: number})[]}} Queue
  * @typedef {{partition: number, offset: number, key: Bytes, stamp: string, attempts: number, error: string, died: string,
  *   in_log: boolean, event: Version | null}} DeadLetter
- * @typedef {{partition?: number, offset?: number, key: Bytes | null, attempt: number, until: string, error: string}} OpenJob
+ * @typedef {{partition?: number, offset?: number, key: Bytes | null, stamp?: string, attempt: number, until: string, error: string}} OpenJob
  *
  * A view gets the query of its address, and a signal that is aborted when the user leaves it.
  * @typedef {(query: URLSearchParams, signal: AbortSignal) => Node[]} View

@@ -26,7 +26,7 @@ class Group(StrEnum):
     GETS = "gets"
     SCANS = "scans"
     JOBS = "jobs"
-    SINGLE_JOBS = "single-jobs"
+    SINGLE_JOBS = "individual-jobs"
     CONSUMER = "consumer"
     APPENDS = "appends"
     CONDITIONAL = "conditional"

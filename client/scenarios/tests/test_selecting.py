@@ -4,8 +4,9 @@ import time
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 
+import httpx
 import pytest
-from starling import Event, Put, Refused
+from starling import Client, Event, Put, Refused
 
 from support import until
 
@@ -129,3 +130,87 @@ def test_changes_and_jobs_come_with_the_previous_value_while_the_history_has_it(
     table.put("b", "secret")
     table.erase("b")
     until(lambda: not list(table.changes(follow=False, prefix="b", previous=True))[-1].previous_kept)
+
+
+def test_previous_values_come_from_a_keyspace_that_was_just_created_again(cluster, create):
+    with Client(cluster.url(1), discover=False) as reader, Client(cluster.url(2), discover=False) as owner:
+        name = create(owner).name
+        for value in "abc":
+            table = owner.keyspace(name)
+            table.put("key", value)
+            table.put("key", {"n": 1})
+            queue = reader.keyspace(name).queue("work", if_equal={"n": 1}, previous=True)
+            assert drain(queue, lambda job: job.previous.text) == [value]
+            owner.drop_keyspace(name)
+            owner.create_keyspace(name)
+
+
+@pytest.mark.parametrize(
+    ("put", "update", "lasts"),
+    [
+        ({"due": 100, "ttl": 50}, {"due": 5000}, 5050),
+        ({"due": 5000, "ttl": 50}, {"due": 100}, 150),
+        ({"ttl": 50}, {"due": 5000}, 5050),
+        ({"due": 5000}, {"ttl": 50}, 5050),
+        ({"due": 5000, "ttl": 50}, {}, 5050),
+    ],
+)
+def test_a_time_to_live_counts_from_the_due_time_after_an_update(cluster, create, put, update, lasts):
+    with Client(cluster.url()) as client:
+        table = create(client, conditional_only=True)
+        for key in ["alone", "step"]:
+            table.put(key, {}, if_absent=True, **put)
+        table.update("alone", add={"n": 1}, **update)
+        with client.transaction() as t:
+            t.update(table, "step", add={"n": 1}, **update)
+        for key in ["alone", "step"]:
+            assert lasts - 30 < (table.get(key).expires - datetime.now(UTC)).total_seconds() < lasts + 1
+
+
+def test_the_import_of_a_history_lets_no_old_version_fall_due(cluster, create, tmp_path):
+    with Client(cluster.url()) as client:
+        original, copy = create(client), create(client)
+        original.put("cancelled", "", due=2)
+        original.delete("cancelled")
+        original.put("done", "", due=2)
+        original.put("later", "", due=3600)
+        until(lambda: original.get("done").was_due)
+        cluster.run("starling", "export", "-k", original.name, "--history", "-o", tmp_path / "all.jsonl")
+        cluster.run("starling", "import", "-k", copy.name, "--rate", 2, tmp_path / "all.jsonl")
+        queue = copy.queue("work", kinds=["put"])
+        assert drain(queue, lambda job: job.key) == drain(original.queue("work", kinds=["put"]), lambda job: job.key)
+        assert [it.key for it in queue.jobs("due")] == ["later"]
+
+
+def test_giving_up_a_listed_job_spares_a_newer_value(client, create):
+    table = create(client)
+    queue = table.queue("work")
+    queue.create()
+    table.put("key", "old", due=3600)
+    listed = list(queue.jobs("due"))
+    table.put("key", "new", due=3600)
+    assert (len(listed), queue.give_up(listed), table.get("key").text) == (1, 0, "new")
+
+
+def test_the_last_error_of_a_job_stays_until_its_value_is_erased(cluster, create):
+    with Client(cluster.url()) as client:
+        table = create(client)
+        queue = table.queue("work")
+        table.put("waiting", "secret")
+        queue.receive(wait=60)[0].retry("cannot send secret", delay=3600)
+        cluster.run("starling", "erase", "--status")
+        assert [it.error for it in queue.jobs("waiting")] == ["cannot send secret"]
+
+        table.put("running", "secret")
+        (running,) = queue.receive(wait=60)
+        table.erase_keys("waiting", "running")
+        running.retry("cannot send secret", delay=3600)
+        assert [it.error for it in queue.jobs("waiting")] == ["", ""]
+
+
+def test_a_misspelt_due_time_is_refused(client, cluster, create):
+    table = create(client)
+    with pytest.raises((ValueError, TypeError), match="looks like a time"):
+        table.put("key", "", due=time.time())
+    url = f"{cluster.url()}/v1/keyspaces/{table.name}/keys/key"
+    assert httpx.put(url, headers={"Starling-Due": "1d"}, trust_env=False).status_code == 400

@@ -1,4 +1,4 @@
-//! [`Events`]: reads the events of single jobs from the log. Nodes name a job only by the partition and
+//! [`Events`]: reads the events of individual jobs from the log. Nodes name a job only by the partition and
 //! the offset of its event.
 
 use super::Shared;

@@ -36,7 +36,7 @@ pub struct QueuePartition {
     pub backlog: u64,
     /// How many of those are leased.
     pub leased: u64,
-    /// How many of those have failed, and get another attempt.
+    /// How many of those have failed or were postponed, and will be handed out again.
     pub retrying: u64,
     /// The number of dead letters.
     pub dead: u64,

@@ -1,7 +1,7 @@
 //! [`Queue`]: a work queue, which hands out single events of a keyspace to any number of workers.
 //!
 //! This file manages a queue and sends verdicts. `receive.rs` leases jobs, `worker.rs` runs a handler
-//! for each job, `open.rs` lists single jobs, and `dead.rs` reads dead letters. The nodes keep all state,
+//! for each job, `open.rs` lists individual jobs, and `dead.rs` reads dead letters. The nodes keep all state,
 //! so any of them takes any request.
 
 mod dead;

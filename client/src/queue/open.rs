@@ -1,4 +1,4 @@
-//! What an operator sees of the single jobs that are running, waiting or due later, and does to them.
+//! What an operator sees of the individual jobs that are running, waiting or due later, and does to them.
 
 use std::fmt;
 use std::str::FromStr;
@@ -92,8 +92,8 @@ impl FromStr for DueCursor {
 }
 
 impl Queue {
-    /// Returns up to `limit` jobs in a stage, 1 to 1,000. `after` is the `next` of the previous page.
-    /// This and the following methods need data format 6.
+    /// Returns up to `limit` (1 to 1,000) jobs in `stage`. `after` is the `next` of the previous page.
+    /// Like all methods for individual jobs, it needs data format 6.
     ///
     /// # Errors
     /// A [`ClientError`] if a request is refused or times out.
@@ -110,9 +110,12 @@ impl Queue {
         let mut events = Box::pin(Events::open(&self.shared)).await?;
         let mut jobs = Vec::with_capacity(listed.len());
         for ListedJob { partition, offset, attempt, until_ms, error } in listed.0 {
-            let key = Box::pin(events.in_log(partition, offset)).await?.map(|change| change.key);
-            let until = time_of(until_ms);
-            jobs.push(OpenJob { partition, offset, key, attempt, until, error: error.0 });
+            let change = Box::pin(events.in_log(partition, offset)).await?;
+            // A worker that was running during an erasure may quote the value afterwards.
+            let has_value = change.as_ref().is_some_and(|it| !it.version.attributes.is_erased());
+            let error = if has_value { error.0 } else { String::new() };
+            let (key, until) = (change.map(|change| change.key), time_of(until_ms));
+            jobs.push(OpenJob { partition, offset, key, attempt, until, error });
         }
         Ok(OpenJobs { jobs, next })
     }
@@ -120,7 +123,7 @@ impl Queue {
     /// Ends the waits of the jobs at these partitions and offsets. Returns how many it has found.
     ///
     /// # Errors
-    /// A [`ClientError`] if a request is refused or times out. Some waits may have ended then.
+    /// A [`ClientError`] if a request is refused or times out. Some jobs may already have changed.
     pub async fn run_now(&self, places: &[(u32, u64)]) -> Result<u32, ClientError> {
         self.change_jobs(places, QueueRequest::RunNow).await
     }
@@ -129,7 +132,7 @@ impl Queue {
     /// many it has found. The worker of such a job loses its lease.
     ///
     /// # Errors
-    /// A [`ClientError`] if a request is refused or times out. Some jobs may be given up then.
+    /// A [`ClientError`] if a request is refused or times out. Some jobs may already have changed.
     pub async fn give_up(&self, places: &[(u32, u64)]) -> Result<u32, ClientError> {
         self.change_jobs(places, QueueRequest::GiveUp).await
     }
@@ -156,40 +159,55 @@ impl Queue {
         Ok(DueJobs { jobs: jobs.collect(), next: next.map(DueCursor) })
     }
 
-    /// Makes the value of `key` due now, for all queues of the keyspace. Returns `false` unless it was
-    /// due later.
+    /// Makes the value of `key` due now, for all queues of the keyspace. Returns `false` if the value is
+    /// not due later, or if the key was written meanwhile. With the `stamp` of a [`DueJob`], only that
+    /// version is changed.
     ///
     /// # Errors
     /// A [`ClientError`] if a request is refused or times out.
-    pub async fn run_due_now(&self, key: impl Into<Bytes>) -> Result<bool, ClientError> {
+    pub async fn run_due_now(
+        &self,
+        key: impl Into<Bytes>,
+        stamp: Option<Stamp>,
+    ) -> Result<bool, ClientError> {
         let key = key.into();
-        let Some((version, info)) = self.due_value(&key).await? else { return Ok(false) };
+        let Some((version, info)) = self.due_value(&key, stamp).await? else { return Ok(false) };
         let ttl = info.ttl_of_copy(&version);
         let Version { stamp, mut attributes, payload, .. } = version;
         attributes.headers.retain(|(name, _)| !is_transaction_header(name));
         let put = self.keyspace().put(key, payload).attributes(attributes).due_in(Duration::ZERO);
         let put = if let Some(ttl) = ttl { put.ttl(ttl) } else { put };
-        unless_changed(put.if_version(stamp).await)
+        was_applied(put.if_version(stamp).await)
     }
 
-    /// Deletes `key` if its value is due later, and returns whether it was.
+    /// Deletes `key` if its value is due later, and returns whether the key was deleted. With the
+    /// `stamp` of a [`DueJob`], only that version is deleted.
     ///
     /// # Errors
     /// A [`ClientError`] if a request is refused or times out.
-    pub async fn cancel_due(&self, key: impl Into<Bytes>) -> Result<bool, ClientError> {
+    pub async fn cancel_due(
+        &self,
+        key: impl Into<Bytes>,
+        stamp: Option<Stamp>,
+    ) -> Result<bool, ClientError> {
         let key = key.into();
-        let Some((version, _)) = self.due_value(&key).await? else { return Ok(false) };
-        unless_changed(self.keyspace().delete(key).if_version(version.stamp).await)
+        let Some((version, _)) = self.due_value(&key, stamp).await? else { return Ok(false) };
+        was_applied(self.keyspace().delete(key).if_version(version.stamp).await)
     }
 
-    async fn due_value(&self, key: &Bytes) -> Result<Option<(Version, EventInfo)>, ClientError> {
+    async fn due_value(
+        &self,
+        key: &Bytes,
+        stamp: Option<Stamp>,
+    ) -> Result<Option<(Version, EventInfo)>, ClientError> {
         let found = self.keyspace().get(key.clone()).level(Level::Quorum).send_with_info().await?;
-        Ok(found.filter(|(version, _)| version.due_at().is_some()))
+        let is_meant = |version: &Version| stamp.is_none_or(|stamp| stamp == version.stamp);
+        Ok(found.filter(|(version, _)| version.due_at().is_some() && is_meant(version)))
     }
 }
 
 /// Whether a conditional write has happened.
-fn unless_changed<T>(result: Result<T, ClientError>) -> Result<bool, ClientError> {
+fn was_applied<T>(result: Result<T, ClientError>) -> Result<bool, ClientError> {
     match result {
         Ok(_) => Ok(true),
         Err(ClientError::Conflict { .. }) => Ok(false),

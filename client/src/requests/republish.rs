@@ -8,7 +8,7 @@ use std::future::IntoFuture;
 use bytes::Bytes;
 use starling_wire::{
     Action, ErrorCode, HASHED_KEY_PREFIX, HEADERS_OMITTED_HEADER, KEYLESS_HEADER, KeyspaceSettings,
-    Level, SNAPSHOT_HEADER, TTL_HEADER, is_transaction_header,
+    Level, SNAPSHOT_HEADER, TTL_HEADER, WAS_DUE_HEADER, is_transaction_header,
 };
 use tokio::task::JoinSet;
 
@@ -123,7 +123,8 @@ impl Republish {
         let ttl = info.ttl_of_copy(&version);
         let mut attributes = version.attributes;
         attributes.headers.retain(|(name, _)| {
-            name != SNAPSHOT_HEADER && name != TTL_HEADER && !is_transaction_header(name)
+            ![SNAPSHOT_HEADER, TTL_HEADER, WAS_DUE_HEADER].contains(&name.as_str())
+                && !is_transaction_header(name)
         });
         let write = Write::new(self.keyspace.clone(), key, Action::Put, version.payload)
             .attributes(attributes)

@@ -88,6 +88,8 @@ export function dueText(due?: Due): string | undefined {
   if (due === undefined) return undefined;
   if (due instanceof Date) return due.toISOString();
   if (!Number.isFinite(due)) throw new TypeError("expected milliseconds or a Date as the due time");
+  // As a delay, this would be over 30 years.
+  if (due >= 1e12) throw new TypeError(`a number is a delay in milliseconds, but the due time ${due} looks like a time: pass a Date`);
   // A delay that was computed from a time in the past means now.
   return `${Math.max(0, Math.ceil(due))}ms`;
 }

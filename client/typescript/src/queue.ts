@@ -46,7 +46,7 @@ export interface RunOptions {
 }
 
 type Place = Pick<DeadLetter, "partition" | "offset">;
-type JobName = Pick<OpenJob, "partition" | "offset" | "key">;
+type JobName = Pick<OpenJob, "partition" | "offset" | "key" | "stamp">;
 type OpenJobFields = Omit<OpenJob, "key" | "until"> & { key: JsonBytes | null; until: string };
 type LetterFields = Omit<DeadLetter, "key" | "died" | "inLog" | "event"> & { key: JsonBytes; died: string; in_log: boolean; event: Fields | null };
 
@@ -55,7 +55,8 @@ function checkConcurrency(concurrency: number): void {
 }
 
 /** How a request names a job. One that is due later has only its key. */
-const nameOf = ({ partition, offset, key }: JobName): object => (typeof offset !== "number" && key !== undefined ? { key: toJson(key) } : { partition, offset });
+const nameOf = ({ partition, offset, key, stamp }: JobName): object =>
+  typeof offset !== "number" && key !== undefined ? { key: toJson(key), stamp } : { partition, offset };
 
 const described = (info: QueueInfo): QueueInfo => ({ ...info, settings: camelCased(info.settings) });
 

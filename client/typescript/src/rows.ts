@@ -266,6 +266,8 @@ export interface OpenJob {
   partition?: number;
   offset?: number;
   key?: string;
+  /** The stamp of the put, if the job is due later. */
+  stamp?: string;
   attempt: number;
   until: Date;
   error: string;

@@ -28,7 +28,7 @@ pub enum Replaced {
     Nothing,
     /// This put.
     Value(Version),
-    /// Retention or an erasure has removed what it takes to tell.
+    /// Unknown, because retention or an erasure has removed that part of the key's history.
     NotKept,
 }
 

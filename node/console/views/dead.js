@@ -42,9 +42,9 @@ async function retryAll(name, text) {
   go();
 }
 
-/** Errors that differ only in their numbers form one group. The largest group comes first. @param {DeadLetter[]} letters */
+/** Errors that differ only in their numbers and ids form one group. The largest group comes first. @param {DeadLetter[]} letters */
 function groupsOf(letters) {
-  const groups = Map.groupBy(letters, ({ error }) => error.replace(/[\da-f]{8,}|\d+/g, "0"));
+  const groups = Map.groupBy(letters, ({ error }) => error.replace(/[\da-f]{8,}|[a-z]*\d[\da-z]*/gi, "0"));
   return [...groups.values()].sort((one, other) => other.length - one.length);
 }
 

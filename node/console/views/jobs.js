@@ -1,4 +1,4 @@
-// The single jobs of a queue that are running, waiting or due later. They can be run now, or given up.
+// The individual jobs of a queue that are running, waiting or due later. They can be run now, or given up.
 
 /** @import {OpenJob, QueueName} from "../types.js" */
 import { go, keyAddress } from "../address.js";
@@ -14,7 +14,7 @@ const PAGE_JOBS = 10;
 /** For each stage: its name, and what the time of a job means. @type {Record<string, [name: string, time: string]>} */
 const STAGES = {
   running: ["Running", "Lease ends"],
-  waiting: ["Waiting", "Comes again"],
+  waiting: ["Waiting", "Next attempt"],
   due: ["Due later", "Due"],
 };
 
@@ -22,8 +22,8 @@ const STAGES = {
 let chosenStage = "waiting";
 
 /** @param {QueueName} name @param {"run" | "give-up"} step @param {OpenJob} job */
-async function change(name, step, { partition, offset, key }) {
-  const jobs = [offset === undefined ? { key } : { partition, offset }];
+async function change(name, step, { partition, offset, key, stamp }) {
+  const jobs = [offset === undefined ? { key, stamp } : { partition, offset }];
   await request(`${queuePath(name)}/jobs/${step}`, {}, { method: "POST", body: JSON.stringify({ jobs }) });
   go();
 }

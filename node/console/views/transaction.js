@@ -20,7 +20,7 @@ const header = ({ headers }, name) => headers.findLast(([other]) => other === na
 class Search {
   /** By keyspace, partition and offset. @type {Map<string, Change & {keyspace: string}>} */
   found = new Map();
-  /** How many events the transaction has written, once one of them has told. */
+  /** How many events the transaction has written: known once the first event is found. */
   total = Infinity;
   read = 0;
 
@@ -75,7 +75,7 @@ async function results(id, at, signal) {
   await search.run(at);
   const events = [...search.found.values()];
   const isCut = READ_MAX <= search.read;
-  const reason = isCut ? `The search has ended after ${count(READ_MAX, "event")}: name a closer time.` : "The others are in keyspaces that you may not read, or are no longer in their logs.";
+  const reason = isCut ? `The search stopped after ${count(READ_MAX, "event")}. Enter a time closer to the transaction.` : "The others are in keyspaces that you may not read, or are no longer in their logs.";
   if (!events.length) return [empty(isCut ? reason : "No event since that time has this id.")];
   return [
     events.length < search.total && notice("warn", `${number(events.length)} of its ${number(search.total)} events were found`, reason),

@@ -29,7 +29,7 @@ impl RowFilter {
     pub(crate) fn new(selection: &Selection) -> Result<Self, Error> {
         let refused = |problem| Error::refused(ErrorCode::OutOfBounds, problem);
         if CONDITIONS_BYTES_MAX < selection.conditions.size() {
-            return Err(refused("the conditions of a read have at most 4 KiB"));
+            return Err(refused("the conditions of a read must not exceed 4 KiB"));
         }
         let predicate = Predicate::parse(selection.conditions.iter()).map_err(refused)?;
         Ok(Self { predicate, only_count: selection.only_count })
@@ -55,7 +55,7 @@ pub(crate) async fn scan(
     let filter = RowFilter::new(selection)?;
     let limit = std::mem::replace(&mut page.limit, ROWS_AT_ONCE).clamp(1, ROWS_MAX) as usize;
     let _permit = host.admit(Work::LongRows).await;
-    let due = host.now().plus_ms(PAGE_MS);
+    let deadline = host.now().plus_ms(PAGE_MS);
     let mut selected: Vec<Row> = Vec::new();
     let (mut count, mut bytes) = (0, 0);
     loop {
@@ -72,7 +72,8 @@ pub(crate) async fn scan(
             && let Some((place, _)) =
                 rows.iter().enumerate().filter(|(_, row)| is_match(row)).nth(room)
         {
-            // Only a read knows the cursor after a row, so read again up to the row that has no room.
+            // A cursor exists only for the end of a read, so repeat the read, and stop before the first
+            // match that does not fit.
             page.limit = u32::try_from(place).expect("a read has few rows");
             continue;
         }
@@ -83,7 +84,7 @@ pub(crate) async fn scan(
                 selected.push(row);
             }
         }
-        let has_room = selected.len() < limit && bytes < PAGE_BYTES_MAX && host.now() < due;
+        let has_room = selected.len() < limit && bytes < PAGE_BYTES_MAX && host.now() < deadline;
         match cursor {
             Some(cursor) if has_room => page.order.advance(&cursor),
             cursor => return Ok(IndexResponse::Scanned { rows: selected.into(), count, cursor }),

@@ -76,7 +76,7 @@ impl WantedFilter {
                 [self.was, self.was_not, self.was_min, self.was_max],
             )?);
         for (field, operand) in operands("became", self.became.0.as_ref())? {
-            filter = filter.became(&field, normalized(operand.get()));
+            filter = filter.became(&field, Bytes::from(operand.get().to_owned()));
         }
         Ok(filter)
     }
@@ -86,16 +86,10 @@ fn conditions(names: [&str; 4], texts: [JsonText; 4]) -> Result<Conditions, Stri
     let mut conditions = Conditions::new();
     for ((name, text), operator) in names.into_iter().zip(texts).zip(OPERATORS) {
         for (field, operand) in operands(name, text.0.as_ref())? {
-            conditions = conditions.with(operator, &field, normalized(operand.get()));
+            conditions = conditions.with(operator, &field, Bytes::from(operand.get().to_owned()));
         }
     }
     Ok(conditions)
-}
-
-/// Filters are compared by their texts, and languages escape strings differently.
-fn normalized(operand: &str) -> Bytes {
-    let text = serde_json::from_str::<String>(operand).map(|text| Value::from(text).to_string());
-    text.unwrap_or_else(|_| operand.to_owned()).into()
 }
 
 /// The filter of a queue, with only the parts that it has.
@@ -137,7 +131,6 @@ mod tests {
         });
         let parsed = parse(&shown.to_string()).unwrap();
         assert_eq!(filter(&parsed), shown);
-        assert_eq!(parse(&shown.to_string().replace('é', "\\u00e9")), Ok(parsed));
     }
 
     #[test]

@@ -236,7 +236,7 @@ test("a queue is created, paused and dropped, and its dead letters are retried a
   await see("No queues yet.");
 });
 
-test("single jobs are run and given up, and dead letters are grouped, filtered and retried together", async () => {
+test("individual jobs are run and given up, and dead letters are grouped, filtered and retried together", async () => {
   const path = "keyspaces/mails/queues/send";
   await api("PUT", "keyspaces/mails", '{"partitions":2}');
   await api("PUT", path, JSON.stringify({ filter: { kinds: ["put"] } }));

@@ -1,8 +1,10 @@
 //! Values that are due later. See FORMAT.md, "Due values".
 //!
-//! A producer asks for that with a header, and the node that takes the write replaces the header's
-//! value with a fixed time. Queues pass over such a put. When its time has come, a cut puts the value
-//! again without that header, unless the key has a newer event by then.
+//! A producer sets a due time with [`DUE_HEADER`], and the node that takes the write resolves it to an
+//! absolute time. Queues skip that put. At the due time, the cluster writes the value again without the
+//! header, unless the key has a newer event by then.
+//!
+//! Values fall due by the *expiry clock*, which is the cluster time less its jumps.
 
 use std::fmt;
 use std::str::FromStr;
@@ -30,8 +32,8 @@ pub enum DueTime {
     At {
         /// The cluster time, in milliseconds since the Unix epoch.
         time_ms: u64,
-        /// How far the cluster time had jumped when the value was written. The clock by which
-        /// values fall due leaves the jumps out, so it is behind by this much.
+        /// How far the cluster time had jumped when the value was written. The expiry clock
+        /// is behind by this much.
         jumped_ms: u64,
     },
 }
@@ -42,7 +44,7 @@ pub enum DueTime {
 pub struct ParseDueError;
 
 impl ParseDueError {
-    /// What it says.
+    /// The error message.
     pub const TEXT: &str = "a due time is a whole number with the unit ms, s, m, h or d, such as 30m, or \
                             milliseconds since the Unix epoch, and at most 36500d ahead";
 }
@@ -111,7 +113,7 @@ impl fmt::Display for DueTime {
 }
 
 impl EventRef<'_> {
-    /// If it is a put that is due later: when, by the clock that also expires values.
+    /// The due time on the expiry clock, or `None` unless this is a put with a due time.
     pub fn due_ms(&self) -> Option<u64> {
         let Ok(Some(DueTime::At { time_ms, jumped_ms })) = DueTime::of(self.attributes) else {
             return None;
@@ -146,17 +148,17 @@ impl Event {
         let deadline_ms = Annotation::of(&self.attributes).deadline_ms;
         let annotation = Annotation { deadline_ms, ..Annotation::default() };
         Some(Self {
-            request: self.request_of_due(),
+            request: self.fallen_due_request_id(),
             repeated: false,
             attributes: annotation.attach(&attributes.encode().ok()?)?,
             ..self.clone()
         })
     }
 
-    /// The request id of the put that this value makes when it falls due. It is derived, so that the
-    /// job has the same id if a restore or a retry of the write makes the value fall due again. DO NOT
-    /// CHANGE: workers store the ids of jobs.
-    fn request_of_due(&self) -> RequestId {
+    /// The request id of the put that is written when this value falls due. It is derived from the
+    /// original write, so that the job has the same id if a restore or a retry makes the value fall due
+    /// again. DO NOT CHANGE: workers store the ids of jobs.
+    fn fallen_due_request_id(&self) -> RequestId {
         let write = if self.request.is_named() { self.request.hash() } else { self.id().hash() };
         let client = xxh3_64(&write.to_le_bytes()).max(1);
         RequestId { client, sequence: self.request.sequence }

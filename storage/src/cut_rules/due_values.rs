@@ -11,8 +11,8 @@ use super::writes::{Evaluation, Taken, conflict};
 use crate::{ConditionOutcome, Error, Event, Expected};
 
 impl CutBuilder<'_> {
-    /// `events` name the keys, and have the stamps for the new puts. `expected` has the version of
-    /// each key that is due. The sweep finds those again that this cut leaves out.
+    /// `events` supply the keys and the stamps for the new puts, and `expected` the due version of each
+    /// key. Skipping a value is safe, because the next sweep of the schedule finds it again.
     pub(super) fn evaluate_due_values(
         &self,
         (events, expected): (&[Event], &[Expected]),
@@ -47,8 +47,8 @@ impl CutBuilder<'_> {
         Ok(if puts.is_empty() { conflict(None) } else { (ConditionOutcome::Taken, puts) })
     }
 
-    /// Whether `event` is the put of a value that has fallen due, and not the first one of its write. A
-    /// plain write can get a new stamp after it has fallen due, and then falls due again.
+    /// Whether `event` is the put of a due value whose write has already fallen due once. That happens
+    /// if a plain write gets a new stamp after its value fell due.
     pub(super) fn has_fallen_due_before(&self, event: &Event) -> Result<bool, Error> {
         Ok(event.has_fallen_due() && self.earlier_try(event)?.is_some())
     }

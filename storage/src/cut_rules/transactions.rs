@@ -226,7 +226,7 @@ impl CutBuilder<'_> {
             Operation::Update(patch) => {
                 let old = self.read(step, followed, now_ms, taken)?;
                 let old = old.filter(|it| it.action == Action::Put);
-                match updates::apply(patch, old.as_ref(), &mut taken.parser) {
+                match updates::apply(patch, old.as_ref(), now_ms, &mut taken.parser) {
                     Ok(new) => (vec![new.clone()], written(Some(new.payload))),
                     Err(rejected) => return Ok(Err(StepFailure::Rejected(rejected))),
                 }

@@ -50,7 +50,7 @@ impl CutBuilder<'_> {
         };
         let old = old.filter(|it| it.action == Action::Put && it.expired(now_ms).is_none());
         taken.updated_bytes += old.as_ref().map_or(0, Event::data_size);
-        Ok(match apply(update, old.as_ref(), &mut taken.parser) {
+        Ok(match apply(update, old.as_ref(), now_ms, &mut taken.parser) {
             Ok(new) => (ConditionOutcome::Taken, vec![(new, followed)]),
             Err(rejected) => (ConditionOutcome::Rejected(rejected), Vec::new()),
         })
@@ -63,6 +63,7 @@ impl CutBuilder<'_> {
 pub(super) fn apply(
     update: &Event,
     old: Option<&Event>,
+    now_ms: u64,
     parser: &mut Parser,
 ) -> Result<Event, Rejected> {
     // The coordinator has already validated the patch.
@@ -89,7 +90,12 @@ pub(super) fn apply(
         headers.push(ttl);
         timed = update;
     }
-    let deadline_ms = Annotation::of(&timed.attributes).deadline_ms;
+    // A time to live counts from the due time, so the deadline moves with that time.
+    let start_ms = |due_ms: Option<u64>| due_ms.map_or(now_ms, |due_ms| due_ms.max(now_ms));
+    let old_start_ms = start_ms(timed.borrow().due_ms());
+    let new_start_ms = start_ms(update.borrow().due_ms().or(old.borrow().due_ms()));
+    let deadline_ms = (Annotation::of(&timed.attributes).deadline_ms)
+        .map(|ms| ms.saturating_add(new_start_ms).saturating_sub(old_start_ms));
     let patch_hash = Annotation::of(&update.attributes).patch_hash;
     let annotation = Annotation { deadline_ms, patch_hash, ..Annotation::default() };
     let attributes = Attributes { headers, produced_ms: None }

@@ -5,7 +5,16 @@
 
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_128_with_seed};
 
-use super::{DEPTH_MAX, Parser};
+use super::{DEPTH_MAX, Parser, text};
+
+/// Whether two texts are the same JSON value. Text that is not JSON equals only itself.
+pub fn are_equal(one: &[u8], other: &[u8]) -> bool {
+    let identity = |json| {
+        let parser = &mut Parser::default();
+        Some(Identity::of(parser.value(text(json)?)?, parser))
+    };
+    one == other || identity(one).is_some_and(|one| identity(other) == Some(one))
+}
 
 /// A hash of 128 bits that equal values share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

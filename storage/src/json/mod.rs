@@ -21,6 +21,7 @@ mod tests;
 mod work_tests;
 
 pub use field::Field;
+pub use identity::are_equal;
 pub use indexed::{ELEMENTS_MAX, IndexedFields};
 pub use number::Number;
 pub(crate) use parser::Parser;

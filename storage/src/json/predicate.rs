@@ -1,7 +1,7 @@
 //! [`Predicate`]: the conditions of updates, used to select values instead.
 //!
-//! A missing field counts as `null`. A value that is no JSON object has no fields, and neither has a
-//! key without a value. So every value either meets the conditions or does not: none is an error.
+//! A missing field counts as `null`. A value that is not a JSON object has no fields, nor does a
+//! missing value. So evaluating a predicate never fails.
 
 use std::collections::BTreeMap;
 
@@ -100,12 +100,12 @@ mod tests {
         assert!(holds(Operator::Min, "total", "10.5", value));
         assert!(holds(Operator::Max, "total", "1.05e1", value));
         assert!(!holds(Operator::Min, "total", "10.51", value));
-        assert!(!holds(Operator::Min, "id", "0", value), "a string is no number");
+        assert!(!holds(Operator::Min, "id", "0", value), "a string is not a number");
         assert!(!holds(Operator::Max, "missing", "0", value));
     }
 
     #[test]
-    fn a_value_that_is_no_object_has_no_fields() {
+    fn a_value_that_is_not_an_object_has_no_fields() {
         for value in [&b""[..], b"paid", b"[1]", b"{\"state\":", b"\xff"] {
             assert!(holds(Operator::IfEqual, "state", "null", value));
             assert!(holds(Operator::IfNotEqual, "state", "1", value));
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_and_malformed_operands_are_no_conditions() {
+    fn changes_and_malformed_operands_are_not_conditions() {
         for (operator, field, operand) in [
             (Operator::Add, "a", "1"),
             (Operator::Min, "a", "\"1\""),

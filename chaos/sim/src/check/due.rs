@@ -1,7 +1,7 @@
-//! G30: a value that is due later becomes a job at its time, unless its key was written again. And of
-//! G28: a queue with a filter hands out only the events that meet it, and a postponed job waits.
+//! G30: a value that is due later becomes a job at its time, unless its key was written again. Also checks
+//! a part of G28: a queue with a filter hands out only the events that meet it, and a postponed job waits.
 //!
-//! That every other event of the log becomes a job is judged by `queues.rs`, with [`is_selected`].
+//! `queues.rs` checks that all remaining events become jobs, with [`is_selected`].
 //!
 //! Not judged:
 //!
@@ -188,7 +188,8 @@ impl Judge<'_, '_> {
         if self.is_early(put, ended_us) {
             return fails("has a value fall due whose time has not come");
         }
-        // The log may get such a write only later, but a majority of the replicas had it.
+        // An acknowledged write cancels the value even if it reaches the log later, because a majority
+        // already had it.
         let cancels = |write: &TimedWrite| {
             write.key == event.key
                 && (write.attempts.iter().filter_map(Attempt::ack))

@@ -1,5 +1,5 @@
-//! The writers of values that are due later. They also move and cancel those, and repeat some writes.
-//! One queue gets all events of their keyspace, and another one only those that make a key paid.
+//! The writers of values that are due later. They also reschedule and cancel values, and retry some
+//! writes. One queue gets every event, and a second gets only those that change `state` to `paid`.
 
 use bytes::Bytes;
 use rand::RngExt;
@@ -69,6 +69,7 @@ impl World {
             request: self.new_request(),
             key: key.into(),
             value: value.map(Bytes::from),
+            // The checker judges a due time by the same clock as a deadline.
             ttl_ms: delay_ms,
             level: Level::Quorum,
             condition: None,

@@ -9,6 +9,7 @@ from pathlib import Path
 import billing
 import customers
 import kafka_copy
+import mailing
 import verdict
 from ledger import Ledger
 from polling import TIMEOUT, Broken, eventually, insist
@@ -19,15 +20,17 @@ BRIEF_AGE_MS = 1000
 
 
 def trade(shop: Shop) -> None:
-    """Places orders, and pays for them."""
+    """Places orders, pays for them, and sends the mails that are due."""
     for _ in range(WAVES):
         customers.place_wave(shop)
         billing.work(shop)
+    mailing.work(shop)
 
 
 def check(shop: Shop) -> None:
     """Finishes all jobs, brings the copy up to date, and judges both."""
     billing.finish(shop)
+    mailing.finish(shop)
     tables = shop.scan()
     verdict.judge_books(shop.ledger, tables, shop.dead_letters())
     kafka_copy.catch_up(shop, tables)

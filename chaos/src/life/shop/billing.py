@@ -2,15 +2,13 @@
 
 from collections.abc import Sequence
 from functools import partial
-from threading import Timer
 
 import starling
 
 from ledger import Checkout
-from polling import TIMEOUT, Broken, eventually, insist
-from premises import ACCOUNTS, ORDERS, PAYMENTS, STOCK, Shop
-
-WORKERS = 3
+from polling import Broken, eventually, insist
+from premises import ACCOUNTS, MAILS, ORDERS, PAYMENTS, RECEIPT, REMINDER, STOCK, Shop
+from workers import drain
 
 
 def pay(client: starling.Client, job: starling.Job) -> None:
@@ -20,6 +18,8 @@ def pay(client: starling.Client, job: starling.Job) -> None:
         t.update(STOCK, order["product"], add={"count": -1}, min={"count": 0})
         t.update(ACCOUNTS, order["customer"], add={"paid": order["price"]})
         t.update(PAYMENTS, job.key, add={"count": 1})
+        t.update(MAILS, RECEIPT + job.key, merge={"state": "paid"})
+        t.delete(MAILS, REMINDER + job.key)
 
 
 def handle(shop: Shop, job: starling.Job) -> None:
@@ -33,16 +33,8 @@ def handle(shop: Shop, job: starling.Job) -> None:
 
 
 def work(shop: Shop) -> None:
-    """Runs the workers until the queue says that all its jobs are done or dead."""
-    queue = shop.queue()
-    alarm = Timer(TIMEOUT, queue.stop)
-    alarm.start()
-    try:
-        insist("jobs", lambda: queue.run(partial(handle, shop), concurrency=WORKERS, until_empty=True))
-        if alarm.finished.is_set():
-            raise Broken(f"the queue is not empty after {TIMEOUT} s: {insist('the queue', queue.describe)}")
-    finally:
-        alarm.cancel()
+    """Pays for the orders that the queue knows."""
+    drain(shop.queue(), partial(handle, shop))
 
 
 def finish(shop: Shop) -> None:

@@ -1,7 +1,8 @@
-"""Places orders. A checkout is one transaction, which charges the customer's account and stores the order."""
+"""Places orders. A checkout is one transaction, which charges the account, and stores the order with its mails."""
 
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
 from functools import partial
 from random import Random
 from uuid import uuid4
@@ -10,13 +11,16 @@ import starling
 
 from ledger import Checkout, Sending
 from polling import insist
-from premises import ACCOUNTS, ORDERS, STAPLES, Hazard, Shop
+from premises import ACCOUNTS, MAILS, ORDERS, RECEIPT, REMINDER, STAPLES, THANKS, Hazard, Shop
 
 # So few that transactions often wait for each other.
 CUSTOMERS = ("ada", "bob", "eve")
 # The number of checkouts in a wave, which has one of each kind.
 WAVE = 4
 RETRIES = 2
+# The thanks fall due amid the steps of a life. No life lasts until a reminder is due.
+THANKS_DELAY = timedelta(seconds=2)
+REMINDER_DELAY = timedelta(days=7)
 
 
 def place_wave(shop: Shop) -> list[Checkout]:
@@ -64,7 +68,7 @@ def send(shop: Shop, checkout: Checkout) -> None:
         except starling.Refused as error:
             # With a new key, a refusal is right. So is any answer that changes nothing, which the judge will see.
             if order == checkout.order:
-                shop.ledger.refusals.append(f"{checkout.request_id} was refused with its own steps: {error}")
+                shop.ledger.faults.append(f"{checkout.request_id} was refused with its own steps: {error}")
 
 
 def transact(client: starling.Client, checkout: Checkout, order: str) -> None:
@@ -77,3 +81,6 @@ def transact(client: starling.Client, checkout: Checkout, order: str) -> None:
     with client.transaction(request_id=checkout.request_id) as t:
         t.update(ACCOUNTS, checkout.customer, add={"charged": checkout.price})
         t.put(ORDERS, order, fields, if_absent=True)
+        t.put(MAILS, THANKS + order, {}, due=THANKS_DELAY)
+        t.put(MAILS, REMINDER + order, {}, due=REMINDER_DELAY)
+        t.put(MAILS, RECEIPT + order, {"state": "placed"})

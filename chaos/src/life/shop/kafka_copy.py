@@ -34,4 +34,8 @@ def consume(shop: Shop) -> None:
         raise Broken(f"the Kafka group has failed: {done.stderr.strip()}")
     for line in done.stdout.splitlines():
         keyspace, key, value = line.split("\t")
-        shop.ledger.copy.setdefault(keyspace, {})[key] = value
+        rows = shop.ledger.copy.setdefault(keyspace, {})
+        if value:
+            rows[key] = value
+        else:
+            rows.pop(key, None)

@@ -30,8 +30,8 @@ class Ledger:
     checkouts: list[Checkout] = field(default_factory=list)
     # The id of each order's job, once a worker has paid for the order and gone on to acknowledge the job.
     finished: dict[str, str] = field(default_factory=dict)
-    # Checkouts that were refused although their request was right. They wait for the judge, so that they hide no fault.
-    refusals: list[str] = field(default_factory=list)
+    # Wrong refusals and early jobs. They wait for the judge, so that they hide no other fault.
+    faults: list[str] = field(default_factory=list)
     # What the Kafka group has read.
     copy: Tables = field(default_factory=dict)
 

@@ -6,10 +6,10 @@
 //! | file | contents |
 //! |---|---|
 //! | `run_shop.py`, `actions.py` | the command line, and what a life asks of the shop |
-//! | `premises.py`, `ledger.py` | the keyspaces and the queue; what the cluster has answered |
-//! | `customers.py`, `billing.py`, `kafka_copy.py` | checkouts; the workers; the Kafka group |
+//! | `premises.py`, `ledger.py` | the keyspaces and the queues; what the cluster has answered |
+//! | `customers.py`, `billing.py`, `mailing.py`, `kafka_copy.py` | checkouts; payments; mails; the Kafka group |
 //! | `verdict.py` | the judge |
-//! | `polling.py` | waits for conditions |
+//! | `polling.py`, `workers.py` | wait for conditions, and for empty queues |
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -24,25 +24,27 @@ use crate::processes::io_error;
 use crate::real::workers::Library;
 
 /// As in `premises.py`.
-pub(super) const KEYSPACES: [&str; 4] =
-    ["shop-orders", "shop-accounts", "shop-stock", "shop-payments"];
+pub(super) const KEYSPACES: [&str; 5] =
+    ["shop-orders", "shop-accounts", "shop-stock", "shop-payments", "shop-mails"];
 
 const PROGRAM: &str = "run_shop.py";
-const FILES: [(&str, &str); 9] = [
+const FILES: [(&str, &str); 11] = [
     (PROGRAM, include_str!("run_shop.py")),
     ("actions.py", include_str!("actions.py")),
     ("billing.py", include_str!("billing.py")),
     ("customers.py", include_str!("customers.py")),
     ("kafka_copy.py", include_str!("kafka_copy.py")),
     ("ledger.py", include_str!("ledger.py")),
+    ("mailing.py", include_str!("mailing.py")),
     ("polling.py", include_str!("polling.py")),
     ("premises.py", include_str!("premises.py")),
     ("verdict.py", include_str!("verdict.py")),
+    ("workers.py", include_str!("workers.py")),
 ];
 /// The shop bounds each of its waits, so only a client that hangs takes this long.
 const RUN_MAX: Duration = Duration::from_mins(10);
-/// What a checkout and its payment leave at a replica, with their retries, locks and statuses.
-const CHECKOUT_BYTES: usize = 10 << 10;
+/// What the 13 writes of an order leave at a replica, with their retries, locks and statuses.
+const CHECKOUT_BYTES: usize = 20 << 10;
 
 /// The installed program. Its state is in its directory, so all clones are the same shop.
 #[derive(Clone)]

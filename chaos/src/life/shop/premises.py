@@ -1,4 +1,4 @@
-"""The shop's keyspaces and its queue, and what every part of the shop needs to reach them."""
+"""The shop's keyspaces and queues, and what every part of the shop needs to reach them."""
 
 from contextlib import suppress
 from dataclasses import dataclass
@@ -18,7 +18,15 @@ ACCOUNTS = "shop-accounts"
 STOCK = "shop-stock"
 # By order: the `count` of its payments.
 PAYMENTS = "shop-payments"
-KEYSPACES = (ORDERS, ACCOUNTS, STOCK, PAYMENTS)
+# By one of the prefixes below and an order: how often that mail was `sent`.
+MAILS = "shop-mails"
+KEYSPACES = (ORDERS, ACCOUNTS, STOCK, PAYMENTS, MAILS)
+
+# The thanks and the reminder are due later, and the payment cancels the reminder. The receipt has the order's `state`.
+TIMED = "timed/"
+THANKS = f"{TIMED}thanks/"
+REMINDER = f"{TIMED}reminder/"
+RECEIPT = "receipt/"
 
 # These products never run out. Any other has no stock until one item is delivered.
 STAPLES = ("lamp", "chair")
@@ -49,14 +57,22 @@ class Shop:
     def queue(self) -> starling.Queue:
         return self.client.keyspace(ORDERS).queue("billing")
 
+    def mail_queues(self) -> list[starling.Queue]:
+        mails = self.client.keyspace(MAILS)
+        return [
+            mails.queue("timed", prefix=TIMED, kinds=["put"], if_equal={"sent": None}),
+            mails.queue("receipts", became={"state": "paid"}),
+        ]
+
     def create(self) -> None:
-        """Creates the keyspaces and the queue, and stocks the staples."""
+        """Creates the keyspaces and the queues, and stocks the staples."""
         for name in KEYSPACES:
             create = partial(self.client.create_keyspace, name, partitions=2, conditional_only=True)
             insist(f"keyspace {name}", partial(create, log_age_ms="forever"))
         # The lease is short, because the shop waits for abandoned jobs. Outages cannot use up this many attempts,
         # but a job that is always refused dies within seconds.
-        insist("the queue", lambda: self.queue().create(lease_ms=2000, attempts=20, backoff_ms=20, backoff_ms_max=50))
+        for queue in (self.queue(), *self.mail_queues()):
+            insist("a queue", partial(queue.create, lease_ms=2000, attempts=20, backoff_ms=20, backoff_ms_max=50))
         for product in STAPLES:
             self.deliver(product, STAPLE_COUNT)
 

@@ -3,7 +3,7 @@
 Takes the actions in order, and prints the number of checkouts so far as JSON. If the cluster breaks a promise, the
 faults go to standard error, and the exit code is 1.
 
-  open     create the keyspaces, the queue and the ledger
+  open     create the keyspaces, the queues and the ledger
   trade    place orders, and pay for them
   check    finish all jobs, bring the Kafka group's copy up to date, and judge both
   mark     leave jobs unfinished for a backup; a restore must go back to a time before the next action

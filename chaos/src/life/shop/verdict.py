@@ -8,18 +8,19 @@ import starling
 
 from ledger import Ledger, Tables
 from polling import Broken
-from premises import ACCOUNTS, ORDERS, PAYMENTS, STAPLE_COUNT, STAPLES, STOCK
+from premises import ACCOUNTS, MAILS, ORDERS, PAYMENTS, RECEIPT, STAPLE_COUNT, STAPLES, STOCK, THANKS
 
 
 def judge_books(ledger: Ledger, tables: Tables, letters: Sequence[starling.DeadLetter]) -> None:
-    """Each checkout has one order, each order is paid once, and accounts and stock add up. No job may be under way."""
+    """Each checkout has one order, which is paid and mailed once. Accounts and stock add up. No job may be under way."""
     report(
         wrong_payments(ledger, tables, {letter.key for letter in letters}),
         dead_jobs(tables, letters),
         wrong_orders(ledger, tables),
-        ledger.refusals,
+        ledger.faults,
         wrong_accounts(ledger, tables),
         wrong_stock(ledger, tables),
+        wrong_mails(tables),
     )
 
 
@@ -94,6 +95,15 @@ def wrong_stock(ledger: Ledger, tables: Tables) -> Iterator[str]:
         found = number(tables, STOCK, product, "count")
         if found != expected:
             yield f"{product} has {found} in stock instead of {expected}"
+
+
+def wrong_mails(tables: Tables) -> Iterator[str]:
+    expected = {prefix + order for order in tables[ORDERS] for prefix in (THANKS, RECEIPT)}
+    for key in sorted(expected):
+        if (count := number(tables, MAILS, key, "sent")) != 1:
+            yield f"the mail {key} was sent {count} times"
+    for key in sorted(tables[MAILS].keys() - expected):
+        yield f"the mail {key} exists, although it was cancelled or has no order"
 
 
 def differences(copy: Tables, tables: Tables) -> Iterator[str]:

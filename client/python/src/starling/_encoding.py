@@ -99,6 +99,10 @@ def ttl_text(ttl: Ttl | None) -> str | None:
     return f"{duration_ms(ttl)}ms"
 
 
+# As a delay, this many seconds would be over 30 years.
+TIMESTAMP_MIN = 1e9
+
+
 def due_text(due: Due | None) -> str | None:
     if due is None:
         return None
@@ -106,6 +110,8 @@ def due_text(due: Due | None) -> str | None:
         return time_text(due)
     if not isinstance(due, int | float | timedelta):
         raise TypeError(f"expected seconds, a timedelta or a datetime as the due time, not {type(due).__name__}")
+    if not isinstance(due, timedelta) and due >= TIMESTAMP_MIN:
+        raise ValueError(f"a number is a delay in seconds, but due={due} looks like a time: pass a datetime")
     # A delay that was computed from a time in the past means now.
     return f"{max(0, duration_ms(due))}ms"
 

@@ -19,9 +19,9 @@ from ._worker import Intake, Source
 
 
 def name_of(job: DeadLetter | OpenJob) -> Json:
-    """How a request names a job. One that is due later has only its key."""
-    if job.offset is None and job.key is not None:
-        return {"key": to_json(job.key)}
+    """How a request names a job. One that is due later has no offset yet."""
+    if isinstance(job, OpenJob) and job.stamp is not None and job.key is not None:
+        return {"key": to_json(job.key), "stamp": job.stamp}
     return {"partition": job.partition, "offset": job.offset}
 
 

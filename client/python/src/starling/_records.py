@@ -276,7 +276,8 @@ class OpenJob:
     """A job that is running, waiting, or due later. Its lease or its wait lasts `until` then.
 
     `attempt` is the one that runs or comes next, and `error` is that of the last one, if the node still knows it. A job
-    that is due later has no `partition` and `offset` yet. `key` is None if the log no longer has the job's event.
+    that is due later has no `partition` and `offset` yet, but the `stamp` of its put. `key` is None if the log no longer
+    has the job's event.
     """
 
     partition: int | None
@@ -285,12 +286,14 @@ class OpenJob:
     attempt: int
     until: datetime
     error: str
+    stamp: str | None
 
     @classmethod
     def of(cls, fields: Json) -> OpenJob:
         key = None if fields["key"] is None else key_text(fields["key"])
         until = datetime.fromisoformat(fields["until"])
-        return cls(fields.get("partition"), fields.get("offset"), key, fields["attempt"], until, fields["error"])
+        place = fields.get("partition"), fields.get("offset")
+        return cls(*place, key, fields["attempt"], until, fields["error"], fields.get("stamp"))
 
 
 class QueueSettings(TypedDict, total=False):

@@ -1,4 +1,4 @@
-//! What an operator sees of a queue's single jobs.
+//! What an operator sees of a queue's individual jobs.
 
 use bincode::{BorrowDecode, Encode};
 
@@ -29,7 +29,7 @@ pub struct ListedJob {
     pub error: Text,
 }
 
-/// A place in the order in which values fall due: a time by the clock that expires values, and a stamp.
+/// A place in the order in which values fall due: a time on the expiry clock, and a stamp.
 pub type SchedulePlace = (u64, WireStamp);
 
 /// A value that is due later.

@@ -180,7 +180,7 @@ pub struct QueueProgress {
     pub backlog: u64,
     /// How many jobs of the backlog are leased.
     pub leased: u64,
-    /// How many jobs of the backlog have failed, and will get another attempt.
+    /// How many jobs of the backlog have failed or were postponed, and will be handed out again.
     pub retrying: u64,
     /// The number of dead letters.
     pub dead: u64,

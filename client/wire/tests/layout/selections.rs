@@ -1,4 +1,4 @@
-//! Samples of conditions and filters, of single jobs, and of previous values.
+//! Samples of conditions and filters, of individual jobs, and of previous values.
 
 use starling_clock::Stamp;
 use starling_wire::{

@@ -22,6 +22,7 @@ mod types;
 mod writer;
 
 use std::collections::BTreeSet;
+use std::iter;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -31,6 +32,7 @@ use clap::Args;
 use indicatif::ProgressBar;
 use serde_json::json;
 use starling_client::{Bytes, Client, ClientError, ErrorKind, KeyspaceDefinition, Stamp};
+use starling_wire::{DUE_HEADER, DueTime, TTL_MS_MAX};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
@@ -338,13 +340,19 @@ impl Reader {
         let mut bad = Bad::default();
         let room = Arc::new(Semaphore::new(ROWS_KIB_MAX as usize));
         let begin = locked(&self.journal).place.first;
-        while let Some(row) = rows.next() {
-            let number = rows.number();
+        let mut numbered = iter::from_fn(|| rows.next().map(|row| (rows.number(), row))).peekable();
+        while let Some((number, row)) = numbered.next() {
             if number < begin && row.as_ref().err().is_none_or(RowError::is_of_one_row) {
                 continue;
             }
             match row {
-                Ok(row) => {
+                Ok(mut row) => {
+                    // An old version in a history must not fall due before the next one is written.
+                    if row.attributes.header(DUE_HEADER).is_some()
+                        && matches!(numbered.peek(), Some((_, Ok(next))) if next.key == row.key)
+                    {
+                        DueTime::After(TTL_MS_MAX).set(&mut row.attributes);
+                    }
                     let payload = row.payload.as_ref().map_or(0, Bytes::len);
                     let size = row.key.len() + payload + row.attributes.encoded_len();
                     let kib = u32::try_from(size / 1024 + 1).unwrap_or(ROWS_KIB_MAX);

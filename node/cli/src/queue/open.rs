@@ -27,13 +27,13 @@ pub(crate) enum Command {
         #[arg(long, value_name = "NUMBER", default_value_t = 100)]
         limit: u64,
     },
-    /// Hand out jobs now that are waiting or due later.
+    /// Run jobs immediately that are waiting or due later.
     ///
-    /// The exit code is 10 if one of them is neither.
+    /// The exit code is 10 if a named job is in neither of these stages.
     Run(Chosen),
     /// Make dead letters of jobs that are running or waiting, and delete values that are due later.
     ///
-    /// The exit code is 10 if one of them is none of these.
+    /// The exit code is 10 if a named job is in none of these stages.
     GiveUp(Chosen),
 }
 
@@ -80,7 +80,7 @@ pub(super) async fn run(client: &Client, out: Out, command: Command) -> Result<(
             let queue = chosen.queue.of(client);
             let mut changed = queue.run_now(&chosen.places).await?;
             for key in &chosen.keys {
-                changed += u32::from(queue.run_due_now(key.clone()).await?);
+                changed += u32::from(queue.run_due_now(key.clone(), None).await?);
             }
             report(out, &chosen, changed, "released to run now")
         }
@@ -88,7 +88,7 @@ pub(super) async fn run(client: &Client, out: Out, command: Command) -> Result<(
             let queue = chosen.queue.of(client);
             let mut changed = queue.give_up(&chosen.places).await?;
             for key in &chosen.keys {
-                changed += u32::from(queue.cancel_due(key.clone()).await?);
+                changed += u32::from(queue.cancel_due(key.clone(), None).await?);
             }
             report(out, &chosen, changed, "given up")
         }
@@ -101,9 +101,7 @@ fn report(out: Out, chosen: &Chosen, changed: u32, effect: &str) -> Result<(), F
     })?;
     match (chosen.places.len() + chosen.keys.len()).saturating_sub(changed as usize) {
         0 => Ok(()),
-        missed => {
-            Err(Failure::Missing(format!("job that can be {effect} for {missed} of these names")))
-        }
+        missed => Err(Failure::Missing(format!("matching job for {missed} of the arguments"))),
     }
 }
 
@@ -159,6 +157,6 @@ async fn list_due(queue: &Queue, out: Out, mut left: u64) -> Result<(), Failure>
         let Some(next) = page.next else { return Ok(()) };
         after = Some(next);
     }
-    out.complain("more jobs may be due: raise --limit");
+    out.complain("more jobs may be due later: raise --limit");
     Ok(())
 }

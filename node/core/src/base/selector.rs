@@ -3,7 +3,7 @@
 //! A put that is due later is never a job. The put that is made when it falls due is one.
 
 use starling_mutation::{self as mutation, Mutation};
-use starling_storage::json::Predicate;
+use starling_storage::json::{self, Predicate};
 use starling_storage::{Action, Attributes, Event};
 use starling_wire::{CONDITIONS_BYTES_MAX, Conditions, EventKind, JobFilter, Replaced};
 
@@ -22,9 +22,9 @@ impl Selector {
         let all = [&filter.new, &filter.previous, &filter.became];
         let size = all.iter().map(|conditions| conditions.size()).sum::<usize>();
         if CONDITIONS_BYTES_MAX < filter.prefix.len() + filter.kinds.len() + size {
-            return Err("the filter of a queue has at most 4 KiB");
+            return Err("a queue's filter must not exceed 4 KiB");
         }
-        // JSON could not show such a filter, because it has conditions as objects by field.
+        // The JSON form of a filter keys its conditions by field, so it cannot show a repeated field.
         if all.into_iter().any(repeats_field) {
             return Err("a filter names a field only once for each kind of condition");
         }
@@ -58,8 +58,8 @@ impl Selector {
             // A worker can pass over a job that it does not need, but cannot notice one that is missing.
             Replaced::NotKept => return Ok(true),
         };
-        let is_unchanged = !self.became.is_empty() && self.became.holds_for(value);
-        Ok(self.previous.holds_for(value) && !is_unchanged)
+        let already_matched = !self.became.is_empty() && self.became.holds_for(value);
+        Ok(self.previous.holds_for(value) && !already_matched)
     }
 
     /// Whether an event meets the parts of the filter that do not depend on the previous value.
@@ -71,6 +71,20 @@ impl Selector {
             && self.new.holds_for(value)
             && self.became.holds_for(value)
     }
+}
+
+/// Whether two filters are the same, however their clients have spelt the JSON of their operands.
+pub(crate) fn is_same_filter(one: &JobFilter, other: &JobFilter) -> bool {
+    let are_same = |one: &Conditions, other: &Conditions| {
+        one.iter().count() == other.iter().count()
+            && one.iter().zip(other.iter()).all(|(one, other)| {
+                (one.0, one.1) == (other.0, other.1) && json::are_equal(one.2, other.2)
+            })
+    };
+    (&one.prefix, &one.kinds) == (&other.prefix, &other.kinds)
+        && are_same(&one.new, &other.new)
+        && are_same(&one.previous, &other.previous)
+        && are_same(&one.became, &other.became)
 }
 
 fn repeats_field(conditions: &Conditions) -> bool {
@@ -87,5 +101,19 @@ fn kind_of(event: &Event) -> EventKind {
         EventKind::Erase
     } else {
         EventKind::Delete
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn filters_are_compared_by_their_json_values() {
+        let became = |json: &'static str| JobFilter::new().became("tags", json);
+        assert!(is_same_filter(&became(r#"["\u00e9", 1.0]"#), &became(r#"["é",1]"#)));
+        assert!(!is_same_filter(&became("1"), &became(r#""1""#)));
+        assert!(!is_same_filter(&became("1"), &became("1").became("z", "1")));
+        assert!(!is_same_filter(&became("1"), &became("1").prefix("a")));
     }
 }

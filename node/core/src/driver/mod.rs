@@ -122,6 +122,9 @@ impl Core {
         {
             self.queues.handle_erased();
         }
+        if let StorageAnswer::Erasures(_, report) = &answer {
+            self.queues.handle_erasure_count(report.count);
+        }
         if let StorageAnswer::Lacks(lacks) = answer {
             return self.backfill.handle_lacks(&self.kernel, &mut self.link, lacks);
         }

@@ -189,7 +189,7 @@ fn render(reports: &Reports, expiring: &Lags, now_ms: u64) -> String {
     each("starling_queue_backlog_jobs", Type::Gauge, help, &|it| it.sum(|it| it.backlog));
     let help = "Jobs of a queue that workers have now.";
     each("starling_queue_leased_jobs", Type::Gauge, help, &|it| it.sum(|it| it.leased));
-    let help = "Jobs of a queue that have failed, and get another attempt.";
+    let help = "Jobs of a queue that have failed or were postponed, and will be handed out again.";
     each("starling_queue_retrying_jobs", Type::Gauge, help, &|it| it.sum(|it| it.retrying));
     let help = "Age of the event of a queue's oldest unfinished job; 0 if there is none.";
     each("starling_queue_oldest_job_age_seconds", Type::Gauge, help, &|it| {

@@ -20,6 +20,7 @@ use super::open_jobs;
 use super::operation::{Context, HandlerCall};
 use super::records::{self, QueueRecord};
 use crate::base::error::Refusal;
+use crate::base::selector::is_same_filter;
 use crate::consumers::state_table;
 use crate::peer::{QueueAnswer, QueueName, ServerRequest};
 
@@ -235,7 +236,9 @@ fn check_same_filter(
     known: &JobFilter,
     wanted: Option<&JobFilter>,
 ) -> Result<(), WireError> {
-    let Some(wanted) = wanted.filter(|wanted| *wanted != known) else { return Ok(()) };
+    let Some(wanted) = wanted.filter(|wanted| !is_same_filter(wanted, known)) else {
+        return Ok(());
+    };
     let name = queue.name.as_str();
     let text = format!(
         "queue {name:?} selects ({known}), not ({wanted}), and a filter cannot change: use another name, or drop the queue"

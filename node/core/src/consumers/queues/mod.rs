@@ -133,6 +133,8 @@ pub(crate) struct Queues {
     wake_at: Option<Instant>,
     /// An upper bound on the size of the events that the servers cache, in bytes.
     event_bytes: usize,
+    /// How many erasures storage has last reported.
+    erasure_count: u64,
 }
 
 impl Queues {
@@ -159,6 +161,7 @@ impl Queues {
             newly_watched: Vec::new(),
             wake_at: None,
             event_bytes: 0,
+            erasure_count: 0,
         }
     }
 
@@ -286,8 +289,16 @@ impl Queues {
     /// is handed out.
     pub(crate) fn handle_erased(&mut self) {
         self.io.erasures += 1;
-        self.servers.values_mut().for_each(Server::forget_values);
+        self.servers.values_mut().for_each(Server::forget_events);
         self.due.extend(self.watched.iter().cloned());
+    }
+
+    /// Called with each report on storage's erasures. After a new erasure, drops the last errors of
+    /// jobs too, because they may quote an erased value. Unlike events, errors cannot be read again.
+    pub(crate) fn handle_erasure_count(&mut self, count: u64) {
+        if std::mem::replace(&mut self.erasure_count, count) != count {
+            self.servers.values_mut().for_each(Server::forget_values);
+        }
     }
 
     pub(crate) fn handle_epoch(&mut self, kernel: &Kernel) {

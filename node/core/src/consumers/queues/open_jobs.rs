@@ -1,4 +1,4 @@
-//! An operator's requests about single jobs that are running, waiting or due later.
+//! An operator's requests about individual jobs that are running, waiting or due later.
 //!
 //! A job's *place* is the partition and the offset of its event. Each partition has a *server*, the node
 //! that hands out its jobs.
@@ -51,7 +51,7 @@ pub(super) async fn list(
     Ok(Some(QueueResponse::ListedJobs { jobs: jobs.into(), next: None }))
 }
 
-/// Returns up to `limit` values that fall due after the place `after`, or else from now on.
+/// Returns up to `limit` values that fall due after the schedule position `after`, or else from now on.
 pub(super) async fn list_due(
     cx: &mut Context,
     queue: &QueueName,
@@ -67,7 +67,8 @@ pub(super) async fn list_due(
     let Some(answers) = cx.ask_servers(for_all_partitions(cx, queue, request)?).await? else {
         return Ok(None);
     };
-    // The page must end where the first partition's list does, or it would skip values of that partition.
+    // The page must end at the earliest point where any partition's list was cut off. Otherwise the next
+    // page would skip values of that partition.
     let mut next: Option<SchedulePlace> = None;
     let mut all = Vec::new();
     for answer in answers {

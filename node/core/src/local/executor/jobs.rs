@@ -1,7 +1,7 @@
-//! The reads of queues that take more than the log: selecting jobs, finding previous values, and
+//! Queue reads that need more than the log: selecting jobs, finding previous values, and
 //! listing the values that are due later.
 //!
-//! Invariant: each read ends after a bounded amount of work, but not before it has got further.
+//! Invariant: each read does a bounded amount of work, and always makes progress.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,7 @@ const DUE_KEY_BYTES_MAX: usize = 64 << 10;
 /// The most entries of the schedule that such a list looks at.
 const SCHEDULE_STEPS_MAX: usize = 4096;
 
-/// A page of the log from the offset `from`, with the offsets of the events that are no jobs.
+/// A page of the log from the offset `from`, with the offsets of the events that are not jobs.
 pub(super) fn page(
     view: &View,
     lineage: Lineage,
@@ -48,7 +48,7 @@ pub(super) fn page(
     Ok(StorageAnswer::Jobs { page: Box::new(page), unselected })
 }
 
-/// What the events at the first of these offsets have replaced.
+/// The previous values for a prefix of `offsets`. Stops at the byte limits, or at the end of the log.
 pub(super) fn replaced(
     view: &View,
     lineage: Lineage,

@@ -45,7 +45,7 @@ fn set_from(
     }
     let mut start_ms = written_ms()?;
     if let Some(due) = due {
-        start_ms = start_ms.max(due_times::fix(kernel, keyspace, event, (due, start_ms))?);
+        start_ms = start_ms.max(due_times::resolve(kernel, keyspace, event, (due, start_ms))?);
     }
     ttl.map_or(Ok(()), |ttl| annotate(event, ttl.deadline_ms(start_ms)))
 }

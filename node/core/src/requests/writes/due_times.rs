@@ -1,4 +1,4 @@
-//! Fixes the time of a put that is due later.
+//! Resolves a put's due time to an absolute time.
 
 use starling_event::room_to_fall_due;
 use starling_storage::{
@@ -19,9 +19,9 @@ pub(super) fn wanted(event: &Event) -> Result<Option<DueTime>, Refusal> {
     DueTime::of(&event.attributes).map_err(|_| Refusal::OutOfBounds(ParseDueError::TEXT))
 }
 
-/// Replaces the due time that a put asks for with a fixed one. `written_ms` is the time of the write.
-/// That and the result are times of the clock by which values expire.
-pub(super) fn fix(
+/// Replaces the due time that a put asks for with an absolute one, and returns it. The result and
+/// `written_ms`, the time of the write, are on the expiry clock: the cluster time less its jumps.
+pub(super) fn resolve(
     kernel: &Kernel,
     keyspace: &Keyspace,
     event: &mut Event,
@@ -30,13 +30,13 @@ pub(super) fn fix(
     kernel.require(Features::has_due_values)?;
     if keyspace.is_topic() {
         return Err(Refusal::OutOfBounds(
-            "a topic may have a key in any partition, and so has no values that are due later: use another keyspace",
+            "topics do not support due times, because a key can be in several partitions: use a keyspace that is not a topic",
         ));
     }
     // The put that is made when the value falls due travels in a cut.
     if CONDITIONAL_BYTES_MAX < event.data_size() {
         return Err(Refusal::OutOfBounds(
-            "a value that is due later has at most 1 MiB, with its key and headers",
+            "a value that is due later must not exceed 1 MiB, with its key and headers",
         ));
     }
     let jumped_ms = kernel.time.cluster.jumped_ms();
@@ -54,7 +54,7 @@ pub(super) fn fix(
     event.attributes = (attributes.encode().ok().filter(has_room))
         .and_then(|encoded| Annotation::of(&event.attributes).attach(&encoded))
         .ok_or(Refusal::OutOfBounds(
-            "the headers of a value that is due later may take 65,400 bytes: shorten them",
+            "the headers of a value that is due later must not exceed 65,400 bytes: shorten them",
         ))?;
     Ok(time_ms.saturating_sub(jumped_ms))
 }

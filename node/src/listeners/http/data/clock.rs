@@ -38,7 +38,7 @@ fn describe(data: &Data) -> Result<Response, Problem> {
     data.json(json!({ "ahead_ms": time::ahead_ms(), "time": utc(time_ms) }))
 }
 
-/// The request names how far the clock is ahead in all, so that repeating it changes nothing.
+/// The request gives the total offset rather than an increment, so it is idempotent.
 pub(super) async fn set(
     State(data): State<Data>,
     query: Parameters,
@@ -57,11 +57,11 @@ pub(super) async fn set(
         .map_err(|error| Problem::malformed(format!("expected ahead_ms: {error}")))?;
     if !(time::ahead_ms()..=AHEAD_MS_MAX).contains(&ahead_ms) {
         return Err(Problem::malformed(
-            "the clock moves only forward, and by at most 3650d in all",
+            "the clock moves only forward, and by at most 3650d in total",
         ));
     }
     time::move_ahead(Duration::from_millis(ahead_ms));
-    // The core reads the clocks when it gets a request. If the node is stopping, nothing needs the time.
+    // Send a harmless request, so that the core reads the clocks again. It fails only if the node is stopping.
     let _ = data
         .handle()
         .request(&Principal::Node, crate::handle::header(WAKE_TIMEOUT_MS), Request::Release)

@@ -65,6 +65,10 @@ fn event_headers(headers: &HeaderMap) -> impl Iterator<Item = (String, Bytes)> {
 
 /// The time to live that a put asks for.
 pub(super) fn ttl(headers: &HeaderMap) -> Result<Option<Ttl>, Problem> {
+    // It is a natural guess beside Starling-TTL, and ignoring it would hand out the job at once.
+    if headers.contains_key("starling-due") {
+        return Err(Problem::malformed("there is no header Starling-Due: use the parameter due"));
+    }
     // Join repeated headers, so that parsing rejects them.
     let lines = headers.get_all(TTL).iter().map(|line| String::from_utf8_lossy(line.as_bytes()));
     let text = headers.contains_key(TTL).then(|| lines.collect::<Vec<_>>().join(";"));

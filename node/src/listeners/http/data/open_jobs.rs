@@ -1,4 +1,4 @@
-//! The single jobs of a queue that are running, waiting or due later: they are listed, run now, and
+//! The individual jobs of a queue that are running, waiting or due later: they are listed, run now, and
 //! given up.
 
 use axum::body::Body;
@@ -7,7 +7,7 @@ use axum::response::Response;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Deserialize;
 use serde_json::json;
-use starling_client::{Bytes, ClientError, JobStage};
+use starling_client::{Bytes, ClientError, JobStage, Stamp};
 use starling_wire::QUEUE_BATCH_MAX;
 
 use super::dead_letters::{Cursor, LIMIT_DEFAULT};
@@ -16,8 +16,8 @@ use super::parameters::Parameters;
 use super::problem::Problem;
 use super::queues::{QueueTarget, check_headers, problem};
 use crate::access::Right;
-use crate::json::JsonBytes;
 use crate::json::bounded::{Element, List, NoText};
+use crate::json::{JsonBytes, JsonStamp};
 use crate::queues::{due_job_json, open_job_json};
 
 const BODY_SIZE_MAX: usize = 1 << 20;
@@ -65,6 +65,7 @@ struct JobName {
     partition: Option<NoText<u32>>,
     offset: Option<NoText<u64>>,
     key: Option<JsonBytes>,
+    stamp: Option<JsonStamp>,
 }
 
 impl Element for JobName {
@@ -80,8 +81,8 @@ impl Element for JobName {
 struct Chosen {
     /// The partitions and offsets of running and waiting jobs.
     places: Vec<(u32, u64)>,
-    /// The keys of values that are due later.
-    keys: Vec<Bytes>,
+    /// The keys of values that are due later, each with the version that the client has listed.
+    keys: Vec<(Bytes, Option<Stamp>)>,
 }
 
 async fn chosen(
@@ -97,10 +98,12 @@ async fn chosen(
     let NoText(Named { jobs: NoText(list) }) = serde_json::from_slice(&body)
         .map_err(|error| Problem::malformed(format!("expected jobs: {error}")))?;
     let mut chosen = Chosen::default();
-    for JobName { partition, offset, key } in whole(list, "jobs")? {
-        match (partition, offset, key) {
-            (Some(partition), Some(offset), None) => chosen.places.push((partition.0, offset.0)),
-            (None, None, Some(key)) => chosen.keys.push(key.0),
+    for JobName { partition, offset, key, stamp } in whole(list, "jobs")? {
+        match (partition, offset, key, stamp) {
+            (Some(partition), Some(offset), None, None) => {
+                chosen.places.push((partition.0, offset.0));
+            }
+            (None, None, Some(key), stamp) => chosen.keys.push((key.0, stamp.map(|it| it.0))),
             _ => {
                 return Err(Problem::malformed(
                     "name a job by its partition and offset, or by its key if it is due later",
@@ -127,7 +130,10 @@ pub(super) async fn run(
 ) -> Result<Response, Problem> {
     let Chosen { places, keys } = chosen(&target, query, &headers, body).await?;
     let waiting = target.queue.run_now(&places).await.map_err(problem)?;
-    let changes = keys.into_iter().map(|key| Box::pin(target.queue.run_due_now(key))).collect();
+    let changes = keys
+        .into_iter()
+        .map(|(key, stamp)| Box::pin(target.queue.run_due_now(key, stamp)))
+        .collect();
     target.data.json(json!({ "changed": waiting + count_changed(changes).await? }))
 }
 
@@ -139,6 +145,9 @@ pub(super) async fn give_up(
 ) -> Result<Response, Problem> {
     let Chosen { places, keys } = chosen(&target, query, &headers, body).await?;
     let open = target.queue.give_up(&places).await.map_err(problem)?;
-    let changes = keys.into_iter().map(|key| Box::pin(target.queue.cancel_due(key))).collect();
+    let changes = keys
+        .into_iter()
+        .map(|(key, stamp)| Box::pin(target.queue.cancel_due(key, stamp)))
+        .collect();
     target.data.json(json!({ "changed": open + count_changed(changes).await? }))
 }

@@ -1,5 +1,5 @@
 //! Work queues and their settings. `jobs.rs` serves their workers, and `open_jobs.rs` and
-//! `dead_letters.rs` show single jobs.
+//! `dead_letters.rs` show individual jobs.
 //!
 //! Logs are read with the node's rights (`local.rs`), so [`QueueTarget`] checks those of the user.
 

@@ -1,7 +1,7 @@
 //! [`Partition`]: one partition of one queue, at the node that serves it.
 //!
 //! It does no I/O: its owner reads the log and the stored state for it, and writes that state.
-//! `workers.rs` has the methods for leases and verdicts, `operators.rs` those for single jobs, and
+//! `workers.rs` has the methods for leases and verdicts, `operators.rs` those for individual jobs, and
 //! `progress.rs` those for the backlog.
 //!
 //! Terms:
@@ -51,7 +51,7 @@ use crate::requests::reads::answer::version_of;
 pub(super) use encoding::Layout;
 pub(super) use lease::{Attempt, LeaseId};
 use operators::LastErrors;
-pub(super) use progress::Look;
+pub(super) use progress::OldestJob;
 pub(super) use ranges::Ranges;
 pub(super) use state::{LogMark, Reopening, State, Step, shortened};
 use window::{Stage, Window};
@@ -199,7 +199,7 @@ impl Partition {
         for offset in self.window.follow(&self.stored, &settling, now) {
             self.event_bytes -= self.events.remove(&offset).as_ref().map_or(0, size_of);
         }
-        self.last_errors.follow(&self.stored);
+        self.last_errors.forget_finished(&self.stored);
         let dying = &self.stored.dying;
         self.errors.retain(|offset, _| dying.contains_key(offset) || settling.contains(*offset));
     }
@@ -431,7 +431,7 @@ impl Partition {
     }
 
     /// Drops the cached events. They are read again when they are needed.
-    fn forget_events(&mut self) {
+    pub(super) fn forget_events(&mut self) {
         self.events.clear();
         self.event_bytes = 0;
     }

@@ -1,4 +1,4 @@
-//! What operators see of the single jobs of a [`Partition`], and what they do to those.
+//! Lets operators list, run and give up individual jobs of a [`Partition`].
 //!
 //! A *lease* reserves a job for one worker. A *step* is a change to the partition's stored state.
 
@@ -11,8 +11,9 @@ use super::window::Stage;
 use super::{Partition, State, Step, shortened};
 use crate::clock::instant::Times;
 
-/// A partition remembers this many bytes of each of this many errors.
+/// Longer error messages are truncated.
 const ERROR_SIZE_MAX: usize = 256;
+/// The most error messages that a partition keeps.
 const ERRORS_MAX: usize = 2000;
 
 /// Why the last attempts at unfinished jobs have failed, by offset. These texts are never stored: they
@@ -29,8 +30,7 @@ impl LastErrors {
         }
     }
 
-    /// Forgets the errors of the jobs that have ended.
-    pub(super) fn follow(&mut self, state: &State) {
+    pub(super) fn forget_finished(&mut self, state: &State) {
         self.texts.retain(|offset, _| state.attempt(*offset).is_some());
     }
 
@@ -38,7 +38,7 @@ impl LastErrors {
         self.texts.is_empty()
     }
 
-    /// At most how many bytes they take.
+    /// An upper bound on the size of the messages, in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.texts.len() * ERROR_SIZE_MAX
     }

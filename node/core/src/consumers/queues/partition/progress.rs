@@ -1,7 +1,7 @@
 //! How far a queue is in a [`Partition`]: its backlog and its oldest job.
 //!
-//! Storage counts the events that the partition has not read. It knows nothing of due times and filters,
-//! so that count may be too high, but is never too low.
+//! Storage counts the events that the partition has not read. Storage ignores due times and filters,
+//! so its count may be too high, but is never too low.
 
 use std::ops::Range;
 
@@ -13,11 +13,11 @@ use crate::clock::instant::Times;
 
 /// What a page of the log has shown about the oldest job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Look {
+pub(crate) enum OldestJob {
     /// When the oldest job was written, in milliseconds; `None` if there is no job.
-    Job(Option<u64>),
+    Found(Option<u64>),
     /// The page has no job. It ends before this offset, with an event of this time.
-    NoJobBefore { offset: u64, written_ms: u64 },
+    NotBefore { offset: u64, written_ms: u64 },
 }
 
 impl Partition {
@@ -45,29 +45,31 @@ impl Partition {
         self.pass_without_jobs(from..count.next, from + count.lost);
     }
 
-    /// Looks for the oldest job in a page of the log, and finishes the offsets before it. Takes the
-    /// events that are no jobs off storage's count of the `unread` ones.
-    pub(crate) fn look(
+    /// Looks for the oldest job in a page of the log, and finishes the offsets before it. Subtracts the
+    /// page's skipped events from `unread`, because storage has counted them as jobs.
+    pub(crate) fn find_oldest_job(
         &mut self,
         page: &Page,
         settings: &QueueSettings,
         unread: &mut EventCount,
-    ) -> Look {
+    ) -> OldestJob {
         self.pass_without_jobs(page.from..page.first, page.lost_before);
         let counted = || page.events.iter().filter(|logged| audience(settings).gets(logged));
         let is_passed = |logged: &&Logged| self.is_passed_over(logged.offset, &page.unselected);
-        let passed = counted().filter(is_passed).filter(|logged| unread.first <= logged.offset);
-        unread.events = unread.events.saturating_sub(passed.count() as u64);
+        // The log may have grown since storage counted.
+        let was_counted = |logged: &&Logged| (unread.first..unread.end).contains(&logged.offset);
+        let passed = counted().filter(is_passed).filter(was_counted).count();
+        unread.events = unread.events.saturating_sub(passed as u64);
 
         let job = counted().find(|it| !is_passed(it) && !self.stored.finished.contains(it.offset));
-        let Some(last) = job.or(page.events.last()) else { return Look::Job(None) };
+        let Some(last) = job.or(page.events.last()) else { return OldestJob::Found(None) };
         let written_ms = last.change.event.stamp.time.physical_ms();
         let until = if job.is_some() { last.offset } else { last.next() };
         self.pass_without_jobs(page.from.max(page.first)..until, 0);
         match job {
-            Some(_) => Look::Job(Some(written_ms)),
-            None if page.end <= until => Look::Job(None),
-            None => Look::NoJobBefore { offset: until, written_ms },
+            Some(_) => OldestJob::Found(Some(written_ms)),
+            None if page.end <= until => OldestJob::Found(None),
+            None => OldestJob::NotBefore { offset: until, written_ms },
         }
     }
 
@@ -93,7 +95,7 @@ impl Partition {
             // Cap the backlog, because workers may have finished jobs since storage counted them.
             backlog: backlog.min(unfinished_before(end)),
             leased: self.leased(now.cluster_ms).len() as u64,
-            retrying: failed.values().filter(|job| job.attempts > 0).count() as u64,
+            retrying: failed.len() as u64,
             dead: counts.dead,
             failures: counts.failures,
             lost: counts.lost,

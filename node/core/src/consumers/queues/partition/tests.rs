@@ -488,6 +488,16 @@ fn events_that_are_not_selected_are_finished_within_a_second() {
 }
 
 #[test]
+fn a_skipped_event_that_storage_has_not_counted_leaves_the_backlog_alone() {
+    let mut rig = Rig::new(b"?a", &[]);
+    let mut unread = rig.count(0..u64::MAX);
+    rig.log.push(b'?');
+    let page = rig.page(0);
+    rig.partition.find_oldest_job(&page, &rig.settings, &mut unread);
+    assert_eq!(unread.events, 1);
+}
+
+#[test]
 fn an_operator_ends_a_wait_and_gives_up_a_job() {
     let mut rig = Rig::new(b"abc", &[]);
     assert_eq!([rig.take(), rig.take()], [Some((0, 1)), Some((1, 1))]);

@@ -354,7 +354,7 @@ impl PartitionDriver {
                 }
                 self.is_beginning = true;
             }
-            ReadKind::Look => {
+            ReadKind::OldestJob => {
                 self.inspections.handle_page(&mut self.partition, &page, &record.settings);
             }
             ReadKind::Count | ReadKind::Seek | ReadKind::Due => {

@@ -1,7 +1,7 @@
 //! [`Inspections`]: the operators' requests about one partition that need reads of its log. They ask
 //! for the partition's progress, or for its values that are due later.
 //!
-//! Invariant: a request takes a bounded number of reads, however many events are no jobs.
+//! Invariant: a request takes a bounded number of reads, however many events are not jobs.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,23 +10,24 @@ use starling_storage::{EventCount, LogId};
 use starling_wire::{DueValue, QueueSettings, SchedulePlace};
 
 use super::io::{Context, ReadKind, Waiter};
-use crate::consumers::queues::partition::{Look, Page, Partition, audience};
+use crate::consumers::queues::partition::{OldestJob, Page, Partition, audience};
 use crate::local::storage::StorageRequest;
 use crate::peer::QueueAnswer;
 
 /// The search for the oldest job ends after this many pages. The next search continues from there.
-const LOOKED_PAGES_MAX: u32 = 8;
+const SEARCH_PAGES_MAX: u32 = 8;
 
-/// What the reads have found for the requests for the partition's progress.
+/// What the reads have found for progress requests.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Findings {
     /// The count of the jobs that the partition has not read.
     pub(super) unread: EventCount,
-    /// When the oldest job was written, in milliseconds.
+    /// When the oldest job was written, in milliseconds. If the search has reached its limit of pages,
+    /// this is the time of the last event that it has examined.
     pub(super) oldest_ms: Option<u64>,
 }
 
-/// Requests for the progress whose jobs have been counted, and that wait for the oldest job to be found.
+/// Progress requests that have their counts, and wait for the oldest job to be found.
 #[derive(Debug)]
 struct Search {
     waiters: Vec<Waiter>,
@@ -46,10 +47,10 @@ struct DueRequest {
 /// See the module documentation.
 #[derive(Debug, Default)]
 pub(super) struct Inspections {
-    /// The requests for the progress that wait for storage to count the jobs.
+    /// The progress requests that wait for storage to count the jobs.
     uncounted: Vec<Waiter>,
     search: Option<Search>,
-    /// The requests for the progress whose reads have ended.
+    /// The progress requests whose reads have ended.
     finished: Vec<(Waiter, Findings)>,
     due: VecDeque<DueRequest>,
 }
@@ -83,7 +84,7 @@ impl Inspections {
         partition: &Partition,
     ) -> Option<(ReadKind, u64, StorageRequest)> {
         if let Some(Search { from, .. }) = self.search {
-            return Some((ReadKind::Look, from, context.page_request(log, from)));
+            return Some((ReadKind::OldestJob, from, context.page_request(log, from)));
         }
         if !self.uncounted.is_empty() {
             let ranges = partition.ranges_to_count().map(|offsets| (log, offsets)).to_vec();
@@ -116,12 +117,12 @@ impl Inspections {
     ) {
         let Some(search) = &mut self.search else { return };
         search.pages += 1;
-        match partition.look(page, settings, &mut search.unread) {
-            Look::Job(written_ms) => self.finish_search(written_ms),
-            Look::NoJobBefore { offset, .. } if search.pages < LOOKED_PAGES_MAX => {
+        match partition.find_oldest_job(page, settings, &mut search.unread) {
+            OldestJob::Found(written_ms) => self.finish_search(written_ms),
+            OldestJob::NotBefore { offset, .. } if search.pages < SEARCH_PAGES_MAX => {
                 search.from = offset;
             }
-            Look::NoJobBefore { written_ms, .. } => self.finish_search(Some(written_ms)),
+            OldestJob::NotBefore { written_ms, .. } => self.finish_search(Some(written_ms)),
         }
     }
 
@@ -131,7 +132,7 @@ impl Inspections {
         self.finished.extend(waiters.into_iter().map(|waiter| (waiter, findings)));
     }
 
-    /// Takes the requests for the progress whose reads have ended.
+    /// Takes the progress requests whose reads have ended.
     pub(super) fn take_finished(&mut self) -> Vec<(Waiter, Findings)> {
         std::mem::take(&mut self.finished)
     }

@@ -82,7 +82,7 @@ pub(crate) enum ReadKind {
     /// Finding the oldest job, and counting the jobs up to the end of the log.
     Count,
     /// Looking for the oldest job, to report its age.
-    Look,
+    OldestJob,
     /// Listing the values that are due later.
     Due,
     /// Reading a page of events, to hand them out as jobs or to write their dead letters.

@@ -385,6 +385,12 @@ impl Server {
         }
     }
 
+    pub(super) fn forget_events(&mut self) {
+        for driver in self.drivers.values_mut() {
+            driver.partition.forget_events();
+        }
+    }
+
     /// Drops the cached events, and the errors that may quote them.
     pub(super) fn forget_values(&mut self) {
         for driver in self.drivers.values_mut() {
