@@ -1,6 +1,7 @@
 //! Events as JSON, the same in the output of commands and over HTTP.
 
 pub(crate) mod bounded;
+pub mod due;
 pub mod fields;
 pub mod ring;
 pub mod selections;
@@ -239,7 +240,7 @@ impl FromStr for JsonDue {
     type Err = UnitError;
 
     fn from_str(text: &str) -> Result<Self, UnitError> {
-        units::due(text).map(Self)
+        due::parse(text).map(Self)
     }
 }
 

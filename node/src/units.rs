@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use jiff::fmt::friendly::SpanParser;
 use jiff::{SignedDuration, Span, SpanRelativeTo};
-use starling_wire::{DueTime, TTL_MS_MAX, Ttl};
+use starling_wire::{TTL_MS_MAX, Ttl};
 
 const DAY_S: u64 = 24 * 60 * 60;
 const MONTH_S: u64 = 2_630_016;
@@ -68,26 +68,6 @@ pub fn duration(text: &str) -> Result<Duration, UnitError> {
         return Err(UnitError::MinutesOrMonths);
     }
     read_duration(text).ok_or(UnitError::Duration)
-}
-
-/// Reads a due time: a [`duration`] from now, a time in the form of ISO 8601, or `now`.
-///
-/// # Errors
-/// [`UnitError`].
-pub fn due(text: &str) -> Result<DueTime, UnitError> {
-    let text = text.trim();
-    if let Some(time) = crate::io::time::parse_time(text) {
-        return Ok(DueTime::at(u64::try_from(time.as_millis()).unwrap_or(0)));
-    }
-    let delay = match duration(text) {
-        _ if text.eq_ignore_ascii_case("now") => Duration::ZERO,
-        // 09:00:00 is a duration too, but here it is more likely a time of day.
-        _ if text.contains(':') => return Err(UnitError::Due),
-        Err(UnitError::Duration) => return Err(UnitError::Due),
-        other => other?,
-    };
-    let delay_ms = u64::try_from(delay.as_nanos().div_ceil(1_000_000)).ok();
-    delay_ms.filter(|ms| *ms <= TTL_MS_MAX).map(DueTime::After).ok_or(UnitError::Due)
 }
 
 /// How a [`duration`] is read, if its writer may have meant another: `6M`, or `86.400s`.
@@ -246,16 +226,6 @@ fn read_size(text: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_due_time_is_a_delay_or_a_time() {
-        assert_eq!(due("1h 30min"), Ok(DueTime::After(5_400_000)));
-        assert_eq!(due("now"), Ok(DueTime::After(0)));
-        assert_eq!(due("1970-01-01T02:00:05+02:00"), Ok(DueTime::at(5000)));
-        for text in ["", "tomorrow", "-1s", "36501d", "09:00:00", "1700000000", "forever"] {
-            assert_eq!(due(text), Err(UnitError::Due), "{text}");
-        }
-    }
 
     #[test]
     fn durations_of_earlier_releases_mean_what_they_meant() {

@@ -58,7 +58,9 @@ def select(db, conditions, **indexed):
         for field, operand in fields.items():
             clauses.append(SQL[operator].format(f"p{name}"))
             parameters |= {f"p{name}_field": field, f"p{name}": operand}
-    return [key for (key,) in db.execute(f"SELECT key FROM rows WHERE {' AND '.join(clauses)} ORDER BY key", parameters)]
+    return [
+        key for (key,) in db.execute(f"SELECT key FROM rows WHERE {' AND '.join(clauses)} ORDER BY key", parameters)
+    ]
 
 
 @pytest.mark.parametrize(

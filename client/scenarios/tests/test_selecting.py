@@ -59,7 +59,10 @@ def test_an_operator_sees_single_jobs_and_a_postponed_one_keeps_its_attempt(clie
     def listed(stage):
         return sorted(queue.jobs(stage), key=lambda it: it.key)
 
-    assert [(it.key, it.attempt, it.error) for it in listed("waiting")] == [("failed", 2, "no paper"), ("postponed", 1, "")]
+    assert [(it.key, it.attempt, it.error) for it in listed("waiting")] == [
+        ("failed", 2, "no paper"),
+        ("postponed", 1, ""),
+    ]
     assert [it.key for it in listed("running")] == ["running"]
     assert queue.give_up([*listed("running"), listed("waiting")[0], *listed("due")]) == 3
     assert table.get("due") is None
@@ -68,7 +71,10 @@ def test_an_operator_sees_single_jobs_and_a_postponed_one_keeps_its_attempt(clie
         ("running", "an operator gave it up"),
     ]
     assert queue.run_now(listed("waiting")) == 1
-    assert sorted(drain(queue, lambda job: (job.key, job.action, job.attempt))) == [("due", "delete", 1), ("postponed", "put", 1)]
+    assert sorted(drain(queue, lambda job: (job.key, job.action, job.attempt))) == [
+        ("due", "delete", 1),
+        ("postponed", "put", 1),
+    ]
 
 
 def test_a_queue_gets_only_the_events_of_its_filter(client, create):

@@ -70,7 +70,11 @@ def test_a_refusal_names_its_step_and_the_value_that_it_has_found(client, tables
     orders.put("7", {"state": "paid"}, if_absent=True)
     remind = step("put", reminders, "7", "pay", due=3600, name="remind")
     for error, refused, found in [
-        (Rejected, step("update", orders, "7", if_equal={"state": "new"}, add={"n": 1}, name="ours"), b'{"state":"paid"}'),
+        (
+            Rejected,
+            step("update", orders, "7", if_equal={"state": "new"}, add={"n": 1}, name="ours"),
+            b'{"state":"paid"}',
+        ),
         (Conflict, step("put", orders, "7", "", if_absent=True, name="ours"), b'{"state":"paid"}'),
         (Conflict, step("check", orders, "8", if_exists=True, name="ours"), None),
     ]:

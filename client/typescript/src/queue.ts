@@ -191,8 +191,8 @@ export class Queue implements AsyncIterable<Job> {
 
   /** Yields the jobs that workers have, that wait after a failure or a postponement, or that are due later. */
   async *jobs(stage: "running" | "waiting" | "due", options?: RequestOptions): AsyncGenerator<OpenJob> {
-    for await (const { partition, offset, key, attempt, until, error } of this.#listed<OpenJobFields>("/jobs", "jobs", { stage }, options)) {
-      yield { partition, offset, key: key === null ? undefined : keyText(key), attempt, until: new Date(until), error };
+    for await (const { partition, offset, key, stamp, attempt, until, error } of this.#listed<OpenJobFields>("/jobs", "jobs", { stage }, options)) {
+      yield { partition, offset, key: key === null ? undefined : keyText(key), stamp, attempt, until: new Date(until), error };
     }
   }
 

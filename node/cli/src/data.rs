@@ -45,7 +45,7 @@ pub struct PutArgs {
     ttl: Option<Ttl>,
     /// Store the value now, but let queues hand it out only after this delay (1d) or at this time
     /// (2030-01-31T09:00:00Z). Writing the key again moves or cancels that.
-    #[arg(long, value_name = "WHEN", value_parser = units::due)]
+    #[arg(long, value_name = "WHEN", value_parser = json::due::parse)]
     due: Option<DueTime>,
     /// Write only if the key has no value. Conditional writes are slower than plain ones.
     #[arg(long, conflicts_with = "if_version")]

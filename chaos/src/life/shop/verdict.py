@@ -12,7 +12,7 @@ from premises import ACCOUNTS, MAILS, ORDERS, PAYMENTS, RECEIPT, STAPLE_COUNT, S
 
 
 def judge_books(ledger: Ledger, tables: Tables, letters: Sequence[starling.DeadLetter]) -> None:
-    """Each checkout has one order, which is paid and mailed once. Accounts and stock add up. No job may be under way."""
+    """Each checkout has one order, which is paid and mailed once. Accounts and stock add up. No job may be open."""
     report(
         wrong_payments(ledger, tables, {letter.key for letter in letters}),
         dead_jobs(tables, letters),

@@ -311,14 +311,18 @@ class AsyncKeyspace:
         `cursor` continues after a page of `query_page`. `timeout` is for each page. With `Conditions` on any fields, it
         yields only the records that also meet those.
         """
-        listing = _pages.query(index, equal_to, gte, gt, lte, lt, descending, wait, page_size, cursor, timeout, **conditions)
+        listing = _pages.query(
+            index, equal_to, gte, gt, lte, lt, descending, wait, page_size, cursor, timeout, **conditions
+        )
         return listing.records(self._cluster, self._path)
 
     async def query_page(self, index: str, *equal_to: Scalar, **options: Unpack[QueryOptions]) -> Page:
         """Returns one page of `query`, with the cursor of the next."""
         return await _pages.query(index, equal_to, **options).page(self._cluster, self._path)
 
-    async def query_count(self, index: str, *equal_to: Scalar, timeout: float | None = None, **options: Unpack[FieldBounds]) -> int:
+    async def query_count(
+        self, index: str, *equal_to: Scalar, timeout: float | None = None, **options: Unpack[FieldBounds]
+    ) -> int:
         """Returns the number of records that `query` would yield, without fetching them."""
         return await _pages.query(index, equal_to, timeout=timeout, **options).count(self._cluster, self._path)
 
@@ -412,7 +416,9 @@ class AsyncKeyspace:
                 raise Unavailable(f"the group {name!r} is behind: wait longer, or check its members", "GroupBehind")
             goal = {"cursor": answer["cursor"]}
 
-    def queue(self, name: str, *, job_timeout: float = 600, previous: bool = False, **selected: Unpack[Filter]) -> AsyncQueue:
+    def queue(
+        self, name: str, *, job_timeout: float = 600, previous: bool = False, **selected: Unpack[Filter]
+    ) -> AsyncQueue:
         """Returns a handle to a work queue. This sends no request: the first request for jobs creates the queue.
 
         A job that has no verdict `job_timeout` seconds after it was received has failed, and is retried. With

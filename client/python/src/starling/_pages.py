@@ -89,7 +89,7 @@ class Listing:
         total = 0
         while True:
             page = await self.next_answer(cluster, keyspace)
-            total += page["count"]
+            total += int(page["count"])
             if page["cursor"] is None:
                 return total
 

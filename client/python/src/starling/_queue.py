@@ -32,7 +32,15 @@ class AsyncQueue:
     called, also through outages. Leaving the loop releases a job that was neither entered nor read.
     """
 
-    def __init__(self, cluster: Cluster, keyspace: str, name: str, job_timeout: float, job_filter: Json | None = None, previous: bool = False) -> None:
+    def __init__(
+        self,
+        cluster: Cluster,
+        keyspace: str,
+        name: str,
+        job_timeout: float,
+        job_filter: Json | None = None,
+        previous: bool = False,
+    ) -> None:
         self.name = name
         self._cluster = cluster
         self._path = f"{keyspace}/queues/{segment(name)}"

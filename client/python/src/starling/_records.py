@@ -276,8 +276,8 @@ class OpenJob:
     """A job that is running, waiting, or due later. Its lease or its wait lasts `until` then.
 
     `attempt` is the one that runs or comes next, and `error` is that of the last one, if the node still knows it. A job
-    that is due later has no `partition` and `offset` yet, but the `stamp` of its put. `key` is None if the log no longer
-    has the job's event.
+    that is due later has no `partition` and `offset` yet, but the `stamp` of its put. `key` is None if the log no
+    longer has the job's event.
     """
 
     partition: int | None

@@ -23,8 +23,8 @@ class Conditions(TypedDict, total=False):
 class Filter(Conditions, total=False):
     """Which events are the jobs of a queue. An event must meet every part.
 
-    The four `Conditions` are about the value after the event, and `was`, `was_not`, `was_min` and `was_max` are the same
-    about the value before it. `became` maps fields to values that the key has after the event, and did not have before.
+    The four `Conditions` are about the value after the event, and `was`, `was_not`, `was_min` and `was_max` are the
+    same about the value before it. `became` maps fields to values that the key has after the event, but not before.
     """
 
     prefix: Key | None

@@ -3,7 +3,20 @@
 from collections.abc import Iterable, Mapping
 from dataclasses import KW_ONLY, dataclass
 
-from ._encoding import Due, Headers, Json, Key, Ttl, Value, due_text, headers_json, present, to_json, ttl_text, value_bytes
+from ._encoding import (
+    Due,
+    Headers,
+    Json,
+    Key,
+    Ttl,
+    Value,
+    due_text,
+    headers_json,
+    present,
+    to_json,
+    ttl_text,
+    value_bytes,
+)
 
 
 @dataclass(frozen=True)
