@@ -38,9 +38,9 @@ fn conditions([equal, not_equal]: [&[Operand]; 2], [min, max]: [&[Amount]; 2]) -
 
 /// The filter of a queue.
 #[derive(Debug, Args)]
-#[command(next_help_heading = "Filter, which is fixed when the queue is created")]
 pub(crate) struct FilterArgs {
-    /// Only keys with this prefix.
+    /// Only keys with this prefix. This and the following options are the filter of the queue, which is
+    /// fixed when the queue is created.
     #[arg(long, allow_hyphen_values = true)]
     prefix: Option<String>,
     /// Only these kinds of events, separated by commas: put, delete, expire or erase.

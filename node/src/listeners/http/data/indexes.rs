@@ -114,7 +114,7 @@ pub(super) async fn query(target: Target, mut query: Parameters) -> Result<Respo
     if only_counts {
         let count = pages.count_next().await?.unwrap_or(0);
         let cursor = pages.cursor().map(|cursor| cursor.to_string());
-        return target.data.json(json!({ "count": count, "cursor": cursor }));
+        return target.data.json(json!({ "keys": [], "count": count, "cursor": cursor }));
     }
     let rows = texts(pages.next_with_info().await?.unwrap_or_default().iter().map(row));
     if is_first_page

@@ -294,7 +294,9 @@ async fn list(target: Target, mut query: Parameters) -> Result<Response, Problem
         |pages: &ScanPages| pages.cursor().map(|cursor| ListCursor(cursor.clone(), at).to_string());
     if only_counts {
         let count = pages.count_next().await?.unwrap_or(0);
-        return target.data.json(json!({ "count": count, "cursor": cursor_of(&pages) }));
+        return target
+            .data
+            .json(json!({ "keys": [], "count": count, "cursor": cursor_of(&pages) }));
     }
     let rows = texts(pages.next_with_info().await?.unwrap_or_default().iter().map(row));
     target.data.page("keys", rows, cursor_of(&pages)).await
