@@ -6,7 +6,9 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use clap::{Args, ValueEnum};
 use futures_util::future::{try_join, try_join_all};
-use starling_client::{ChangesEvent, ClientError, Conditions, Job, JobFilter, Keyspace, Queue};
+use starling_client::{
+    ChangesEvent, ClientError, Conditions, Job, JobFilter, Keyspace, Queue, Start,
+};
 
 use crate::fields::{Outcome, each};
 use crate::load::{self, LoadArgs, now};
@@ -155,7 +157,8 @@ async fn filter(keyspace: &Keyspace, values: u32) -> Outcome<f64> {
 
 /// How long a consumer takes for this many changes.
 async fn consume(keyspace: &Keyspace, count: u32) -> Outcome<Duration> {
-    let (began, mut changes, mut left) = (now(), keyspace.changes().await?, count);
+    let (began, mut left) = (now(), count);
+    let mut changes = keyspace.changes().from(Start::Earliest).await?;
     while left > 0 {
         left -= u32::from(matches!(changes.next().await?, Some(ChangesEvent::Change(_))));
     }
