@@ -479,7 +479,7 @@ fn only_jobs_that_wait_briefly_fill_their_partition() {
 
 #[test]
 fn events_that_are_not_selected_are_finished_within_a_second() {
-    let mut rig = Rig::new(b"??a???", &[QueueSetting::UnfinishedMax(1)]);
+    let mut rig = Rig::new(b"??a???", &[]);
     assert_eq!([rig.take(), rig.take()], [Some((2, 1)), None]);
     rig.wait(1000);
     rig.write(true);
