@@ -17,7 +17,9 @@ const KEY: &str = "/v1/keyspaces/default/keys/a";
 /// Adds a user that may only write; returns the header with its token.
 async fn add_writer(admin: &Client) -> String {
     let (token, digest) = TokenDigest::draw().unwrap();
-    let grants = [("default".to_owned(), BTreeSet::from([Right::Write]))].into();
+    let grants = ["default", "deferred"]
+        .map(|name| (name.to_owned(), BTreeSet::from([Right::Write])))
+        .into();
     let writer = User { grants, tokens: [digest].into(), password: None };
     admin.keyspace(USERS).put("writer", serde_json::to_vec(&writer).unwrap()).await.unwrap();
     format!("Authorization: Bearer {token}")
@@ -68,6 +70,17 @@ async fn check_steps(node: &Node, admin: &Client, reader: &str) {
         let body =
             format!(r#"{{"steps":[{read},{{"keyspace":"{keyspace}","key":"b",{fields}}}]}}"#);
         assert_eq!(ask(node, "POST /v1/transaction", &[reader], &body).await.0, expected, "{body}");
+    }
+}
+
+/// A refused transaction shows the value that it has found only to a user who may read it.
+async fn check_found(node: &Node, admin: &Client, reader: &str, writer: &str) {
+    admin.keyspace("deferred").put("taken", "secret").if_absent().await.unwrap();
+    for (user, action, is_shown) in [(reader, "check", true), (writer, "delete", false)] {
+        let step = format!(r#""action":"{action}","keyspace":"deferred","key":"taken""#);
+        let body = format!(r#"{{"steps":[{{{step},"if_version":"1.0@1"}}]}}"#);
+        let (status, text) = ask(node, "POST /v1/transaction", &[user], &body).await;
+        assert_eq!((status, text.contains("secret")), (412, is_shown));
     }
 }
 
@@ -135,6 +148,7 @@ async fn a_client_may_do_what_it_was_granted() {
     assert!(reader.keyspace("default").get("a").await.unwrap().is_some());
     check_may_only_read(&reader).await;
     check_steps(&node, &admin, &right).await;
+    check_found(&node, &admin, &right, &writer).await;
 }
 
 async fn check_may_only_read(reader: &Client) {

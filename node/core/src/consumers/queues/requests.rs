@@ -120,7 +120,7 @@ fn check_waiting_time(
     };
     if waiting_ms > 0 && kept_ms.is_some_and(|kept_ms| kept_ms <= waiting_ms) {
         return Err(Refusal::OutOfBounds(
-            "the log would lose jobs that are retried or postponed for so long: the time must be below the log's age, a week by default. Keep the log longer first, with `starling keyspace alter --log-age`",
+            "the log would lose jobs that are retried or postponed for as long as its age, which is a week by default: keep it longer first, with `starling keyspace alter --log-age`",
         ));
     }
     Ok(())
