@@ -214,4 +214,7 @@ fn jobs_end_as_done_or_dead_and_have_no_erased_values() {
     ] {
         assert!(tally.judged("queues", subject) > 0, "{subject}\n{tally}");
     }
+    for subject in ["values that fall due", "due times", "filtered jobs", "postponed jobs"] {
+        assert!(tally.judged("due", subject) > 0, "{subject}\n{tally}");
+    }
 }
