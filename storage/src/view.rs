@@ -157,6 +157,18 @@ impl View {
         Ok(page)
     }
 
+    /// The key's newest event at or before `at`. Unlike a history, this includes the earlier attempts
+    /// of a write that got a new stamp, because the log has those too.
+    ///
+    /// # Errors
+    /// As [`Self::get`].
+    pub fn attempt_at(&self, log: LogId, key: &[u8], at: Stamp) -> Result<Option<Event>, Error> {
+        let id = EventId { keyspace: log.keyspace, key, stamp: at };
+        let mut event = self.tree.listed_event(log.partition, id)?;
+        self.logs.erasures().redact_all(&mut event);
+        Ok(event)
+    }
+
     /// As [`Self::scan_page`], in ascending order, over `scan.partition` and every `step`th
     /// partition after it up to `last`, with a single search for all of them. `scan.after` applies
     /// to the first.

@@ -2,7 +2,7 @@
 //! and then newest first. Replicas compare and copy these lists.
 
 use bytes::Bytes;
-use starling_event::{Action, EventId};
+use starling_event::{Action, Event, EventId};
 
 use super::cursor::MergeCursor;
 use super::stored::{Stored, StoredRef};
@@ -59,6 +59,22 @@ impl TreeView {
         let mut cursor = MergeCursor::new(self.sources(partition, Some(&newest))?);
         cursor.seek(&successor(partition, after))?;
         read_identities(cursor, internal_key::prefix_of(&newest), limits)
+    }
+
+    /// The newest event of `id`'s key at or before its stamp.
+    ///
+    /// # Errors
+    /// As [`Self::get`].
+    pub(crate) fn listed_event(
+        &self,
+        partition: u32,
+        id: EventId<'_>,
+    ) -> Result<Option<Event>, Error> {
+        let newest = internal_key::encode(partition, id.keyspace, id.key, id.stamp);
+        let mut cursor = MergeCursor::new(self.sources(partition, Some(&newest))?);
+        cursor.seek(&newest)?;
+        let (prefix, limits) = (internal_key::prefix_of(&newest), Limits { events: 1, bytes: 1 });
+        Ok(read_page(cursor, prefix, limits, |cursor| Ok((cursor.stored()?, false)))?.events.pop())
     }
 
     /// Visits every event of the partition, in the order of [`PartitionCursor`].

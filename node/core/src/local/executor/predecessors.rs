@@ -1,13 +1,13 @@
 //! Finds the version of its key that an event of a log has replaced.
 //!
-//! Unlike a history, this search sees erased versions, and looks only at the event's own partition:
-//! it is about what a consumer of that log had before the event. So it passes over a version
-//! that reached the log only after the event, or not yet.
+//! Unlike a history, this search sees erased versions and every attempt of a write, and looks only at
+//! the event's own partition: it is about what a consumer of that log had before the event. So it passes
+//! over a version that reached the log only after the event, or not yet.
 
 use bytes::Bytes;
 use starling_clock::Stamp;
 use starling_event::{Action, Annotation, Attributes, Marks, Role, tombstone_stamp};
-use starling_storage::{Error, Event, LogId, Logged, Order, View};
+use starling_storage::{Error, Event, LogId, Logged, View};
 use starling_wire::codec::WireAttributes;
 use starling_wire::{Replaced, Version};
 
@@ -128,12 +128,7 @@ fn value_of(version: Event) -> Replaced {
 
 fn find_one(view: &View, log: LogId, event: &Successor) -> Result<Predecessor, Error> {
     let Successor { ref key, stamp, offset, .. } = *event;
-    let newest_up_to = |to| {
-        let LogId { keyspace, partition } = log;
-        let page =
-            view.versions(partition, keyspace, key, Stamp::ZERO, to, Order::Descending, 1, 1);
-        page.map(|mut page| page.events.pop())
-    };
+    let newest_up_to = |to| view.attempt_at(log, key, to);
     let dropped = view.newest_dropped(log, key)?;
     let Some(own) = newest_up_to(stamp)?.filter(|it| dropped < Some(it.stamp)) else {
         return Ok(Predecessor::Unknown);
