@@ -23,6 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use starling_clock::Stamp;
 use starling_core::types::{ConnectionId, SubscriptionId};
+use starling_event::Quote;
 use starling_storage::{Action, Erasure, ErasureReport, EventId, KeyspaceId, Scope};
 use starling_wire::{KeyspaceSettings, Layout, Level, LogRetention, Request, Topic};
 
@@ -95,6 +96,12 @@ impl ErasureClients {
         if self.erased_before.is_empty() {
             return stored;
         }
+        // The error of a dead letter is erased together with the job's event.
+        let id = Quote::of_key(id.key).map_or(id, |Quote { keyspace, key, stamp }| EventId {
+            keyspace,
+            key,
+            stamp,
+        });
         let before = self.erased_before.get(&(id.keyspace, Scope::hash(id.key)));
         if before.is_some_and(|before| id.stamp < *before) { Action::Delete } else { stored }
     }

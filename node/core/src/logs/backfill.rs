@@ -4,7 +4,8 @@
 //!
 //! Invariants:
 //!
-//! - Offsets count as lost only once every other home replica has said that it lacks them too.
+//! - Offsets count as lost only once every other home replica has said that it lacks them too, and so
+//!   has every *learner*: a node that is copying the log in a ring change.
 //! - At most [`LOGS_MAX`] logs at a time, with one request each.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -42,12 +43,22 @@ struct Fetch {
     offsets: VecDeque<Range<u64>>,
     /// Those that have not failed.
     sources: Vec<NodeId>,
+    /// The learners that may have copied the events before the home replicas dropped them.
+    learners: Vec<NodeId>,
 }
 
 /// The other home replicas of a log; `None` if this node does not serve it.
 fn other_homes(kernel: &Kernel, log: LogId) -> Option<Vec<NodeId>> {
     let is_other = |node: &NodeId| *node != kernel.node() && kernel.cluster.is_member(*node);
     Some(kernel.own_homes_of(log)?.iter().filter(is_other).collect())
+}
+
+/// The nodes that a ring change is making home replicas of a log, and that are not among `homes` yet.
+fn learners(kernel: &Kernel, log: LogId, homes: &[NodeId]) -> Vec<NodeId> {
+    let Some(keyspace) = kernel.keyspaces.get_id(log.keyspace) else { return Vec::new() };
+    let (_, target) = kernel.cluster.sides(keyspace, log.partition);
+    let is_learner = |node: &NodeId| *node != kernel.node() && !homes.contains(node);
+    target.iter().copied().filter(is_learner).collect()
 }
 
 impl Backfill {
@@ -66,18 +77,24 @@ impl Backfill {
             && let Some(Lack { log, offsets }) = self.waiting.pop_front()
         {
             let Some(homes) = other_homes(kernel, log) else { continue };
+            let learners = learners(kernel, log, &homes);
+            let replicas = [homes, learners.clone()].concat();
             let answers = |node: &NodeId| kernel.is_available(*node);
-            let sources: Vec<NodeId> = homes.iter().copied().filter(answers).collect();
+            let sources: Vec<NodeId> = replicas.iter().copied().filter(answers).collect();
             if self.fetches.contains_key(&log)
                 || self.paused.get(&log).is_some_and(|it| it.0 == sources)
             {
                 continue;
             }
-            if sources != homes {
+            if sources != replicas {
                 self.paused.insert(log, (sources.clone(), kernel.now.mono.plus_ms(PAUSE_MS)));
             }
-            let mut fetch =
-                Fetch { follower: Follower::new(log, 0), offsets: offsets.into(), sources };
+            let mut fetch = Fetch {
+                follower: Follower::new(log, 0),
+                offsets: offsets.into(),
+                sources,
+                learners,
+            };
             if let Some(request) = fetch.go_on(kernel, 0) {
                 link.ask(Requester::Backfill, request);
                 self.fetches.insert(log, fetch);
@@ -130,12 +147,18 @@ impl Fetch {
                 if self.follower.handle_page(&self.sources, source, &page) == Fit::TryAnother {
                     return Some(self.follower.read(&self.sources, LOG_BYTES_MAX));
                 }
-                let has_all = other_homes(kernel, log)?.iter().all(|it| self.sources.contains(it));
+                let homes = other_homes(kernel, log)?;
+                let has_all =
+                    homes.iter().chain(&self.learners).all(|it| self.sources.contains(it));
                 let from =
                     if has_all || mutation::is(Mutation::LostTooEarly) { next } else { page.first };
                 Some(ReplicaRequest::new(kernel.node(), LogRequest::Fill { log, from, page }))
             }
-            _ => {
+            (_, answer) => {
+                // A learner that has not got so far can only copy what the home replicas still have.
+                if matches!(answer, Some(LogAnswer::Page(_))) {
+                    self.learners.retain(|node| *node != source);
+                }
                 self.sources.retain(|node| *node != source);
                 self.go_on(kernel, next)
             }
