@@ -67,6 +67,7 @@ pub(crate) enum Command {
     /// `STARLING_JOB_HIDDEN` (true if the key already has a newer value, else false),
     /// `STARLING_JOB_AGAIN` (true for the second job of a write), `STARLING_JOB_SNAPSHOT` (true if the
     /// value was published again),
+    /// `STARLING_JOB_WAS_DUE` (the due time of a value that has fallen due, else empty),
     /// `STARLING_JOB_ID` (the same in every attempt) and `STARLING_JOB_RECEIPT`. No shell is involved.
     ///
     /// Exit code 0 acknowledges the job. Anything else fails the attempt, with the end of the

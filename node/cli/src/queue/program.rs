@@ -78,6 +78,8 @@ impl Program {
         command.env("STARLING_JOB_AGAIN", change.again.to_string());
         let is_republished = change.version.header(starling_wire::SNAPSHOT_HEADER).is_some();
         command.env("STARLING_JOB_SNAPSHOT", is_republished.to_string());
+        let was_due = change.version.was_due_at().map(starling_node::json::time);
+        command.env("STARLING_JOB_WAS_DUE", was_due.unwrap_or_default());
         command.env("STARLING_JOB_ATTEMPT", job.attempt().to_string());
         command.env("STARLING_JOB_ID", format!("{:032x}", job.id()));
         command.env("STARLING_JOB_RECEIPT", job.receipt().to_string());
