@@ -1,7 +1,7 @@
 // The errors, classified by what the caller should do: see G2 in GUARANTEES.md.
 
 import { type JsonBytes, keyText } from "./encoding.js";
-import { type Fields, Row } from "./rows.js";
+import { type Fields, type Misfit, type MisfitFields, Row, misfitOf } from "./rows.js";
 
 /** What an error means for the caller: whether the request may have taken effect, and whether a retry can help. */
 export type Kind = "nothing_happened" | "unknown" | "change_request" | "try_elsewhere";
@@ -23,6 +23,10 @@ export interface Problem {
   /** The name of that step, and the value of its key. */
   name?: string;
   found?: Omit<Fields, "key">;
+  /** Where a value violates a schema, and how. */
+  field?: string;
+  rule?: string;
+  misfits?: MisfitFields[];
 }
 
 const foundIn = ({ found, key }: Partial<Problem>): Row | undefined => (found && key ? new Row({ ...found, key }) : undefined);
@@ -103,6 +107,40 @@ export class Rejected extends Refused {
   }
 }
 
+/** A value, or the result of an update, does not fit the keyspace's schema, so nothing was written. */
+export class SchemaViolation extends Refused {
+  /** A path such as "items[2].sku", or "" for the whole value. */
+  readonly field: string;
+  /** The keyword of the schema that the field violates, such as "minimum" or "required", or "json" if the value is not JSON. */
+  readonly rule: string;
+  /** In a transaction, the place of the step with that value, from 0. `stepName` and `found` are as in a `Conflict`. */
+  readonly step?: number;
+  readonly stepName?: string;
+  readonly found?: Row;
+
+  constructor(problem: Problem) {
+    super(problem.detail, problem.code);
+    this.field = problem.field ?? "";
+    this.rule = problem.rule ?? "";
+    this.step = problem.step;
+    this.stepName = problem.name;
+    this.found = foundIn(problem);
+  }
+}
+
+/** The new schema could break a reader or a writer of the keyspace, so it was not set. The message says why. */
+export class BreakingChange extends Refused {}
+
+/** The keyspace has values that do not fit the new schema, so it was not set. `misfits` has the first few. */
+export class StoredValuesDoNotFit extends Refused {
+  readonly misfits: Misfit[];
+
+  constructor({ detail, code, misfits = [] }: Problem) {
+    super(detail, code);
+    this.misfits = misfits.map(misfitOf);
+  }
+}
+
 /**
  * The `requestId` was already used for a different write, so this one has not happened. Only a client with `strictIds`
  * throws this. Others warn, and return the result of the first write.
@@ -145,5 +183,8 @@ export function errorOf(problem: Problem): Refused | Unavailable {
   const { status, detail, code } = problem;
   if (isTransient(status)) return new Unavailable(detail, code);
   if (status === 412) return new Conflict(problem);
+  if (code === "SchemaViolation") return new SchemaViolation(problem);
+  if (code === "BreakingChange") return new BreakingChange(detail, code);
+  if (code === "StoredValuesDoNotFit") return new StoredValuesDoNotFit(problem);
   return REJECTIONS.includes(code ?? "") ? new Rejected(detail, code, problem.step, problem.name, foundIn(problem)) : new Refused(detail, code);
 }

@@ -14,7 +14,8 @@ import { stringify } from "./numbers.js";
 import type * as options from "./options.js";
 import * as pages from "./pages.js";
 import { Queue, type QueueOptions } from "./queue.js";
-import { type Appended, Change, type Erased, type Index, type Page, Row, Updated, type Written } from "./rows.js";
+import { type Appended, Change, type Erased, type Index, type Misfit, type Page, Row, Updated, type Written } from "./rows.js";
+import * as schemas from "./schemas.js";
 import { takeChanges } from "./updates.js";
 import { now, pause } from "./waiting.js";
 
@@ -249,6 +250,37 @@ export class Keyspace {
   /** Returns the indexes of the keyspace, with their progress. */
   async indexes(rest: RequestOptions = {}): Promise<Index[]> {
     return (await this.#cluster.json<{ indexes: Index[] }>(this.#read("indexes", {}, rest))).indexes;
+  }
+
+  /** Returns the keyspace's owner and its schema: the current one, or else that of `version`. */
+  async schema(settings: { version?: number } & RequestOptions = {}): Promise<schemas.Contract> {
+    return schemas.read(this.#cluster, this.#path, settings);
+  }
+
+  /**
+   * Sets the keyspace's schema, its owner, or both. Writes that do not fit then throw `SchemaViolation`. Setting the
+   * current schema again changes nothing, so a program may do that at each start. If `schema` is undefined, it stays.
+   *
+   * Throws `BreakingChange` if the schema could break a reader or a writer, and `StoredValuesDoNotFit` if a scan of the
+   * keyspace finds values that do not fit. `timeout` is for each part of that scan.
+   */
+  async setSchema(schema: schemas.Schema | undefined, settings: schemas.SetSchemaOptions = {}): Promise<schemas.ContractAltered> {
+    return schemas.set(this.#cluster, this.#path, schema, settings);
+  }
+
+  /** Lets the keyspace take any value again. This can break its readers, so it counts as a forced change. */
+  async removeSchema(rest: RequestOptions = {}): Promise<schemas.ContractAltered> {
+    return schemas.remove(this.#cluster, this.#path, rest);
+  }
+
+  /** Scans the keyspace, and yields each value that does not fit `schema`, by default the current one. `timeout` is for each page. */
+  checkSchema(schema?: schemas.Schema, rest: RequestOptions = {}): AsyncGenerator<Misfit> {
+    return schemas.check(this.#cluster, this.#path, schema, rest);
+  }
+
+  /** Proposes a schema from up to `limit` stored values, by default 10,000. It does not set that schema. */
+  async inferSchema(settings: { limit?: number } & RequestOptions = {}): Promise<schemas.Inferred> {
+    return schemas.infer(this.#cluster, this.#path, settings);
   }
 
   #read(path: string, query: Query, rest: RequestOptions): Call {

@@ -323,3 +323,16 @@ export interface QueueInfo extends QueueCounts {
   filter?: Record<string, unknown>;
   partitions: QueuePartition[];
 }
+
+/** A stored value that does not fit a schema. `field` and `rule` are as in a `SchemaViolation`. */
+export interface Misfit {
+  key: string;
+  field: string;
+  rule: string;
+  problem: string;
+}
+
+/** A misfit as a node sends it. */
+export type MisfitFields = Omit<Misfit, "key"> & { key: JsonBytes };
+
+export const misfitOf = ({ key, field, rule, problem }: MisfitFields): Misfit => ({ key: keyText(key), field, rule, problem });

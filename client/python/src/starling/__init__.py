@@ -4,6 +4,7 @@ from ._blocking import Client, Job, Keyspace, Lease, Member, Queue, Transaction
 from ._client import AsyncClient
 from ._errors import (
     BatchError,
+    BreakingChange,
     Conflict,
     Error,
     Gap,
@@ -12,6 +13,8 @@ from ._errors import (
     Refused,
     Rejected,
     RequestDiffers,
+    SchemaViolation,
+    StoredValuesDoNotFit,
     Unavailable,
     Unreachable,
 )
@@ -27,6 +30,7 @@ from ._records import (
     DeadLetter,
     Erased,
     Index,
+    Misfit,
     OpenJob,
     Page,
     QueueInfo,
@@ -37,6 +41,7 @@ from ._records import (
     Updated,
     Written,
 )
+from ._schemas import Contract, ContractAltered, Inferred, SchemaField, SchemaVersion
 from ._selection import Conditions, Filter
 from ._serving import Worker
 from ._transaction import AsyncTransaction, Step
@@ -52,11 +57,14 @@ __all__ = [
     "AsyncQueue",
     "AsyncTransaction",
     "BatchError",
+    "BreakingChange",
     "Change",
     "Client",
     "Committed",
     "Conditions",
     "Conflict",
+    "Contract",
+    "ContractAltered",
     "DeadLetter",
     "Delete",
     "Erased",
@@ -66,11 +74,13 @@ __all__ = [
     "Gap",
     "Get",
     "Index",
+    "Inferred",
     "Job",
     "Keyspace",
     "Lease",
     "LeaseLost",
     "Member",
+    "Misfit",
     "OpenJob",
     "OutcomeUnknown",
     "Page",
@@ -84,8 +94,12 @@ __all__ = [
     "Refused",
     "Rejected",
     "RequestDiffers",
+    "SchemaField",
+    "SchemaVersion",
+    "SchemaViolation",
     "Settings",
     "Step",
+    "StoredValuesDoNotFit",
     "Tombstone",
     "Transaction",
     "Unavailable",

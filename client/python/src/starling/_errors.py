@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import Literal
 
 from ._encoding import Json, key_text
-from ._records import Record
+from ._records import Misfit, Record
 
 Kind = Literal["nothing_happened", "unknown", "change_request", "try_elsewhere"]
 REJECTIONS = {
@@ -65,7 +65,7 @@ class Refused(Error):
 
 
 class StepRefusal(Refused):
-    """What `Conflict` and `Rejected` tell about the step that has refused a transaction.
+    """What `Conflict`, `Rejected` and `SchemaViolation` tell about the step that has refused a transaction.
 
     `step` is its place, from 0, and `step_name` the `name` that the program gave it. `found` is the value of its key:
     None if the key has none, or if the user may not read it. Outside a transaction, all three are None.
@@ -94,6 +94,27 @@ class Conflict(StepRefusal):
 
 class Rejected(StepRefusal):
     """An update cannot be applied to the current value, for example because of `min`, `max` or `if_equal`."""
+
+
+class SchemaViolation(StepRefusal):
+    """A value, or the result of an update, does not fit the keyspace's schema, so nothing was written.
+
+    `field` is a path such as "items[2].sku", or "" for the whole value. `rule` is the keyword of the schema that the
+    field violates, such as "minimum" or "required", or "json" if the value is not JSON.
+    """
+
+    field: str = ""
+    rule: str = ""
+
+
+class BreakingChange(Refused):
+    """The new schema could break a reader or a writer of the keyspace, so it was not set. The message says why."""
+
+
+class StoredValuesDoNotFit(Refused):
+    """The keyspace has values that do not fit the new schema, so it was not set. `misfits` has the first few."""
+
+    misfits: Sequence[Misfit] = ()
 
 
 class RequestDiffers(Refused):
@@ -155,6 +176,18 @@ def of_problem(problem: Json) -> Refused | Unavailable:
         rejected = Rejected(detail, code)
         rejected._read_step(problem)
         return rejected
+    if code == "SchemaViolation":
+        violation = SchemaViolation(detail, code)
+        violation._read_step(problem)
+        violation.field = problem["field"]
+        violation.rule = problem["rule"]
+        return violation
+    if code == "BreakingChange":
+        return BreakingChange(detail, code)
+    if code == "StoredValuesDoNotFit":
+        unfit = StoredValuesDoNotFit(detail, code)
+        unfit.misfits = [Misfit.of(it) for it in problem["misfits"]]
+        return unfit
     if status != 412:
         return Refused(detail, code)
     conflict = Conflict(detail, code)

@@ -6,7 +6,7 @@ from contextlib import aclosing
 from time import monotonic
 from typing import Any, Literal, Unpack
 
-from . import _batch, _changes, _erasing, _pages
+from . import _batch, _changes, _erasing, _pages, _schemas
 from ._call import Call
 from ._cluster import Cluster
 from ._encoding import (
@@ -24,6 +24,7 @@ from ._encoding import (
     headers_json,
     key_bytes,
     milliseconds,
+    present,
     segment,
     ttl_text,
     value_bytes,
@@ -33,7 +34,8 @@ from ._group import AsyncMember, Consuming
 from ._lease import AsyncLease
 from ._pages import FieldBounds, HistoryOptions, KeyBounds, QueryOptions, Scalar, ScanOptions
 from ._queue import AsyncQueue
-from ._records import Appended, Change, Erased, Index, Page, Record, Updated, Written
+from ._records import Appended, Change, Erased, Index, Misfit, Page, Record, Updated, Written
+from ._schemas import Contract, ContractAltered, Inferred, Schema, schema_json
 from ._selection import Conditions, Filter, filter_json
 from ._updates import Amounts, FieldOptions, changes_of
 from ._writes import Delete, Events, Get, Part, Put
@@ -472,6 +474,48 @@ class AsyncKeyspace:
     async def indexes(self) -> list[Index]:
         """Returns the indexes of the keyspace, with their progress."""
         return list((await self._json(Call("GET", f"{self._path}/indexes")))["indexes"])
+
+    async def schema(self, version: int | None = None, *, timeout: float | None = None) -> Contract:
+        """Returns the keyspace's owner and its schema: the current one, or else that of `version`."""
+        return await _schemas.read(self._cluster, self._path, version, timeout)
+
+    async def set_schema(
+        self,
+        schema: Schema | None = None,
+        *,
+        owner: str | None = None,
+        force: bool = False,
+        check: bool = True,
+        timeout: float | None = None,
+    ) -> ContractAltered:
+        """Sets the keyspace's schema, its owner, or both. Writes that do not fit then raise `SchemaViolation`.
+
+        `schema` is a JSON Schema or a Pydantic model. Setting the current one again changes nothing, so a program may
+        do that at each start. `owner` says whom to ask about the keyspace, and "" removes it.
+
+        Raises `BreakingChange` if the schema could break a reader or a writer, and `StoredValuesDoNotFit` if a scan of
+        the keyspace finds values that do not fit. `check=False` skips the scan, and `force` skips both tests.
+        `timeout` is for each part of the scan.
+        """
+        if schema is None and owner is None:
+            raise TypeError("expected a schema or an owner: remove_schema removes the schema")
+        change = present(schema=schema_json(schema), owner=owner, force=force, check=check)
+        return await _schemas.alter(self._cluster, self._path, change, timeout)
+
+    async def remove_schema(self, *, timeout: float | None = None) -> ContractAltered:
+        """Lets the keyspace take any value again. This can break its readers, so it counts as a forced change."""
+        return await _schemas.alter(self._cluster, self._path, {"schema": None, "force": True}, timeout)
+
+    def check_schema(self, schema: Schema | None = None, *, timeout: float | None = None) -> AsyncGenerator[Misfit]:
+        """Scans the keyspace, and yields each value that does not fit `schema`, by default the current one.
+
+        `timeout` is for each page.
+        """
+        return _schemas.check(self._cluster, self._path, schema_json(schema), timeout)
+
+    async def infer_schema(self, *, limit: int | None = None, timeout: float | None = None) -> Inferred:
+        """Proposes a schema from up to `limit` stored values, by default 10,000. It does not set that schema."""
+        return await _schemas.infer(self._cluster, self._path, limit, timeout)
 
     async def _json(self, call: Call) -> Any:
         return (await self._cluster.request(call)).json()

@@ -248,6 +248,20 @@ class Index(TypedDict):
 
 
 @dataclass(frozen=True, slots=True)
+class Misfit:
+    """A stored value that does not fit a schema. `field` and `rule` are as in a `SchemaViolation`."""
+
+    key: str
+    field: str
+    rule: str
+    problem: str
+
+    @staticmethod
+    def of(fields: Json) -> Misfit:
+        return Misfit(key_text(fields["key"]), fields["field"], fields["rule"], fields["problem"])
+
+
+@dataclass(frozen=True, slots=True)
 class DeadLetter:
     """A job that has failed for good, with its number of `attempts` and its last `error`.
 
