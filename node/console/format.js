@@ -31,3 +31,5 @@ export function duration(ms) {
 export const time = (stamp) => new Date(parseInt(stamp)).toISOString().replace("T", " ");
 /** A time as the API has it. @param {string} text */
 export const isoTime = (text) => text.replace("T", " ");
+/** The same without the fraction of a second. @param {string} text */
+export const shortTime = (text) => isoTime(text).replace(/\.\d+/, "");

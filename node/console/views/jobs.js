@@ -1,11 +1,12 @@
 // The individual jobs of a queue that are running, waiting or due later. They can be run now, or given up.
 
+/** @import {Child} from "../dom.js" */
 /** @import {OpenJob, QueueName} from "../types.js" */
 import { go, keyAddress } from "../address.js";
 import { get, request } from "../api.js";
 import { show } from "../bytes.js";
 import { box, fill, h } from "../dom.js";
-import { isoTime, number } from "../format.js";
+import { number, shortTime } from "../format.js";
 import { ask, button, card, data, link, loaded, note, table } from "../widgets.js";
 import { queuePath } from "./queues.js";
 
@@ -29,28 +30,36 @@ async function change(name, step, { partition, offset, key, stamp }) {
 }
 
 /** @param {QueueName} name @param {string} stage @param {OpenJob} job */
-function row(name, stage, job) {
+function actions(name, stage, job) {
   const isDue = stage === "due";
   const runEffect = isDue ? "The value falls due now, for all queues of the keyspace." : "The job is handed out now.";
   const giveUpEffect = isDue ? "Its key is deleted, for all queues and readers of the keyspace." : "The job becomes a dead letter.";
   const askRun = () => ask("Run the job", () => change(name, "run", job), h("p", {}, runEffect));
   const askGiveUp = () => ask("Give up the job", () => change(name, "give-up", job), h("p", {}, giveUpEffect));
-  return [
-    job.key ? link(keyAddress(name.keyspace, job.key), data(show(job.key))) : "No longer kept",
-    isoTime(job.until),
-    number(job.attempt),
-    h("span", { className: "data", title: job.error }, show(job.error)),
-    h("span", {}, stage !== "running" && button("Run now", askRun), " ", button("Give up", askGiveUp, "danger")),
+  return h("span", {}, stage !== "running" && button("Run now", askRun), " ", button("Give up", askGiveUp, "danger"));
+}
+
+/** Leaves out the columns that would say nothing about these jobs. @param {QueueName} name @param {string} stage @param {OpenJob[]} jobs */
+function columnsOf(name, stage, jobs) {
+  /** @type {[title: string, isShown: boolean, cell: (job: OpenJob) => Child][]} */
+  const all = [
+    ["Key", true, ({ key }) => (key ? link(keyAddress(name.keyspace, key), data(show(key))) : "No longer kept")],
+    [STAGES[stage][1], true, ({ until }) => shortTime(until)],
+    ["#Attempt", stage !== "due", ({ attempt }) => number(attempt)],
+    ["Last error", jobs.some(({ error }) => error), ({ error }) => h("span", { className: "data", title: error }, show(error))],
+    ["#", true, (job) => actions(name, stage, job)],
   ];
+  return all.filter(([, isShown]) => isShown);
 }
 
 /** @param {QueueName} name @param {string} stage @param {string} cursor @param {(cursor: string) => void} showPage */
 async function page(name, stage, cursor, showPage) {
   /** @type {{jobs: OpenJob[], cursor: string | null}} */
   const { jobs, cursor: next } = await get(`${queuePath(name)}/jobs`, { stage, limit: String(PAGE_JOBS), cursor });
-  const columns = ["Key", STAGES[stage][1], "#Attempt", "Last error", "#"];
+  const columns = columnsOf(name, stage, jobs);
+  const rows = jobs.map((job) => columns.map(([, , cell]) => cell(job)));
   return [
-    table(columns, jobs.map((job) => row(name, stage, job)), next ? "None on this page." : `No jobs are ${STAGES[stage][0].toLowerCase()}.`),
+    table(columns.map(([title]) => title), rows, next ? "None on this page." : `No jobs are ${STAGES[stage][0].toLowerCase()}.`),
     stage === "waiting" && jobs.length > 0 && note("These jobs have failed or were postponed. An error is missing if the node that knew it has restarted."),
     box("row", cursor && button("First page", () => showPage("")), next && button("Next page", () => showPage(next))),
   ];

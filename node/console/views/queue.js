@@ -34,7 +34,7 @@ function settingsCard(queue) {
     ["Backoff", `${span(settings.backoff_ms)}, up to ${span(settings.backoff_ms_max)}`],
     ["Unfinished jobs per partition", number(settings.unfinished_max)],
   ];
-  const list = h("dl", {}, ...shown.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))));
+  const list = h("dl", { className: "wide" }, ...shown.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))));
   const toggle = () => putQueue(queue, "alter", { paused: !settings.paused }).then(() => go());
   const pause = h("button", {}, settings.paused ? "Resume" : "Pause");
   const filter = queue.filter && h("p", {}, "Its filter is ", data(show(JSON.stringify(queue.filter), FILTER_SHOWN_MAX)));
@@ -44,12 +44,11 @@ function settingsCard(queue) {
 /** @param {Queue} queue */
 function partitionsCard(queue) {
   const rows = queue.partitions.map((it) => [
-    String(it.partition),
+    h("span", {}, `${it.partition} `, it.full && badge("full", "warn")),
     ...[it.offset, it.end, it.backlog, it.leased, it.retrying, it.dead].map(number),
     oldestAge(it),
-    it.full && badge("full", "warn"),
   ]);
-  const columns = ["Partition", "#Offset", "#End", "#Backlog", "#Leased", "#Retrying", "#Dead", "#Oldest job", "State"];
+  const columns = ["Partition", "#Offset", "#End", "#Backlog", "#Leased", "#Retrying", "#Dead", "#Oldest job"];
   return card("Partitions", table(columns, rows));
 }
 

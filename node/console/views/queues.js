@@ -86,7 +86,7 @@ async function overview(keyspace) {
 /** @type {View} */
 export function queues(query, signal) {
   const chosen = query.get("keyspace") ?? "";
-  const keyspace = h("input", { value: chosen, placeholder: "all" });
+  const keyspace = h("input", { value: chosen, placeholder: "all keyspaces" });
   const choose = () => go(address("queues", { keyspace: keyspace.value.trim() }));
   return [
     heading("Queues", "Work queues hand out single events to workers, and retry those that fail."),
