@@ -10,10 +10,11 @@ const TIMEOUT_MS = 15_000;
 
 /** An error of the API. Its status is 0 if there was no answer. */
 export class Problem extends Error {
-  /** @param {number} status @param {string} detail */
-  constructor(status, detail) {
+  /** @param {number} status @param {string} detail @param {string} [field] The field that a schema has refused, or "" for the whole value. */
+  constructor(status, detail, field) {
     super(detail);
     this.status = status;
+    this.field = field;
   }
 }
 
@@ -49,7 +50,7 @@ export async function request(path, query = {}, options = {}) {
   const isOfNode = response.headers.get("content-type") === "application/problem+json";
   if (response.status === 401 && isOfNode) dispatchEvent(new Event("unauthorized"));
   const problem = await response.json().catch(() => ({ detail: `The answer has the status ${response.status}.` }));
-  throw new Problem(response.status, problem.detail);
+  throw new Problem(response.status, problem.detail, problem.code === "SchemaViolation" ? problem.field : undefined);
 }
 
 /** @template T @param {string} path @param {Query} query @returns {Promise<T>} */

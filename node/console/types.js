@@ -43,6 +43,9 @@
  *   lacking_logs: number, files_given_up: number}} NodeUsage
  * @typedef {{nodes: NodeUsage[], unreported: number[], old_versions_percent: number | null}} Usage
  * @typedef {{name: string, fields: string[], ready: boolean, building: number, indexed: number, skipped: number, lag: number}} Index
+ * @typedef {{name: string, type: string, required: boolean, nullable: boolean, description: string | null}} SchemaField
+ * @typedef {{owner: string | null, version: number, schema: object | boolean | null, fields: SchemaField[],
+ *   versions: {version: number, created: string, forced: boolean, removed: boolean}[]}} Contract
  * @typedef {{done: boolean, nodes: {node: number, stage: string, erasures?: number, purged?: number}[]}} Erasures
  * @typedef {{keyspace: string, queue: string}} QueueName
  * @typedef {{backlog: number, leased: number, retrying: number, dead: number, failures: number, lost: number,

@@ -2,6 +2,7 @@
 
 /** @import {Child} from "./dom.js" */
 import { Problem, pause } from "./api.js";
+import { show } from "./bytes.js";
 import { box, fill, h } from "./dom.js";
 
 const REFRESH_MS = 2000;
@@ -45,11 +46,17 @@ export function bar(value, most) {
 /** @param {string} tone @param {string} title @param {Child[]} text */
 export const notice = (tone, title, ...text) => box(`notice ${tone}`, h("strong", {}, title), h("p", {}, ...text));
 
-/** @param {unknown} error */
-export function problem(error) {
+/** @param {Problem} error */
+function titleOf({ status, field }) {
+  if (field !== undefined) return field ? `The field “${show(field)}” does not fit the schema` : "The value does not fit the schema";
   /** @type {Record<number, string>} */
   const titles = { 0: "No connection", 403: "Not allowed", 404: "Not found", 410: "No longer kept", 412: "Changed meanwhile" };
-  const title = (error instanceof Problem && titles[error.status]) || "That did not work";
+  return titles[status];
+}
+
+/** @param {unknown} error */
+export function problem(error) {
+  const title = (error instanceof Problem && titleOf(error)) || "That did not work";
   return Object.assign(notice("bad", title, error instanceof Error ? error.message : String(error)), { role: "alert" });
 }
 

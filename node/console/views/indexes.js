@@ -8,6 +8,9 @@ import { box, h } from "../dom.js";
 import { count, number } from "../format.js";
 import { ask, askName, badge, button, card, data, field, link, live, note, table } from "../widgets.js";
 
+/** @param {Keyspace} keyspace */
+export const mayHaveIndexes = ({ name, settings }) => !settings.topic && !name.startsWith("_");
+
 /** @param {Keyspace} keyspace @returns {Promise<Index[]>} */
 export const listIndexes = async ({ path }) => /** @type {{indexes: Index[]}} */ (await get(`${path}/indexes`)).indexes;
 

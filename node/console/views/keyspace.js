@@ -1,4 +1,4 @@
-// One keyspace: its keys, its settings, what each node keeps, and the load of its partitions.
+// One keyspace: its contract, its keys, its settings, what each node keeps, and the load of its partitions.
 
 /** @import {Hot, Keyspace, NodeUsage, Place, Settings, Usage, View} from "../types.js" */
 import { address, go, keyAddress } from "../address.js";
@@ -7,9 +7,10 @@ import { describe, kindOf } from "../catalog.js";
 import { box, h } from "../dom.js";
 import { duration, number, size } from "../format.js";
 import { ask, askName, badge, bar, button, card, field, heading, link, live, loaded, notice, table, ttlInput } from "../widgets.js";
+import { contract } from "./contract.js";
 import { records } from "./find.js";
 import { hotKeys, rateCells, total } from "./hot.js";
-import { indexes } from "./indexes.js";
+import { indexes, mayHaveIndexes } from "./indexes.js";
 import { askAlter } from "./settings.js";
 
 /** @param {Settings} it */
@@ -111,8 +112,13 @@ export function keyspace(query, signal) {
   const name = query.get("name") ?? "";
   const load = async () => {
     const keyspace = await describe(name);
-    const mayHaveIndexes = !keyspace.settings.topic && !name.startsWith("_");
-    return [actions(keyspace), records(keyspace, query, signal), mayHaveIndexes && indexes(keyspace, signal), live(signal, () => details(name))];
+    return [
+      actions(keyspace),
+      !name.startsWith("_") && contract(keyspace),
+      records(keyspace, query, signal),
+      mayHaveIndexes(keyspace) && indexes(keyspace, signal),
+      live(signal, () => details(name)),
+    ];
   };
   return [heading(name, link(address("keyspaces"), "All keyspaces"), " · ", link(address("changes", { keyspace: name }), "Follow its changes")), loaded(load)];
 }

@@ -40,6 +40,7 @@ const FILES: &[(&str, &str)] = files![
     "types.js",
     "views/changes.js",
     "views/cluster.js",
+    "views/contract.js",
     "views/dead.js",
     "views/erasures.js",
     "views/events.js",
