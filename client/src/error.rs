@@ -161,6 +161,13 @@ impl ClientError {
         Self::Protocol { node: NodeId::default(), problem }
     }
 
+    /// Why the schema of a keyspace has refused a write, if that is the cause. Nothing was written.
+    pub fn violation(&self) -> Option<starling_schema::Violation> {
+        let Self::Refused(refusal) = self else { return None };
+        let is_reported = refusal.code == ErrorCode::OutOfBounds;
+        starling_schema::Violation::reported_in(&refusal.message).filter(|_| is_reported)
+    }
+
     /// The error that a node returned, if any.
     pub fn wire(&self) -> Option<&WireError> {
         match self {

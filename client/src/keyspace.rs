@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use starling_schema::{Contract, Schema};
 use starling_wire::Action;
 
 use crate::changes::{Change, Changes};
@@ -12,7 +13,8 @@ use crate::inner::Inner;
 use crate::previous::{self, PreviousValue, Reader};
 use crate::queue::Queue;
 use crate::requests::{
-    Append, Erase, Get, Handle, History, Index, IndexInfo, Republish, Scan, Step, Update, Write,
+    AlterContract, Append, Erase, Get, Handle, History, Index, IndexInfo, Inferred, Republish,
+    Scan, Step, Update, ValueCheck, Write, contract, value_check,
 };
 
 /// A handle for reading and writing the keys of one keyspace. Clones are cheap.
@@ -136,6 +138,33 @@ impl Keyspace {
     /// A [`ClientError`] if the request is refused or times out.
     pub async fn indexes(&self) -> Result<Vec<IndexInfo>, ClientError> {
         self.handle.indexes().await
+    }
+
+    /// The keyspace's owner and the versions of its schema. Any node answers, with what it has heard.
+    ///
+    /// # Errors
+    /// A [`ClientError`] if no node answers, or the keyspace does not exist.
+    pub async fn contract(&self) -> Result<Contract, ClientError> {
+        Ok(contract::get(&self.handle).await?.contract)
+    }
+
+    /// Changes the keyspace's schema or its owner. A new schema is refused if it could break a reader
+    /// or a writer, or if a stored value does not fit it.
+    pub fn alter_contract(&self) -> AlterContract {
+        AlterContract::new(self.handle.clone())
+    }
+
+    /// Scans for the stored values that do not fit a schema.
+    pub fn check_values(&self, schema: Schema) -> ValueCheck {
+        ValueCheck::new(self.handle.clone(), schema)
+    }
+
+    /// Proposes a schema from at most this many stored values.
+    ///
+    /// # Errors
+    /// A [`ClientError`] if the scan fails.
+    pub async fn infer_schema(&self, values_max: u64) -> Result<Inferred, ClientError> {
+        value_check::infer(self.handle.clone(), values_max).await
     }
 
     /// Streams the events of the keyspace. Each event arrives once. The events of a partition

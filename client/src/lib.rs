@@ -115,6 +115,9 @@ pub use queue::{
 pub use queue::{DueCursor, DueJob, DueJobs, OpenJob, OpenJobs};
 pub use release::Release;
 pub use requests::{
+    AlterContract, CheckedPage, ContractAltered, ContractError, Inferred, Misfit, ValueCheck,
+};
+pub use requests::{
     Append, Appended, Erase, Erased, FieldValue, Get, History, HistoryPages, IfDiffers, Index,
     IndexInfo, KeyConflict, Omission, Query, QueryCursor, QueryPages, Receipt, Rejection,
     Republish, Republished, Scan, ScanPages, TypeMismatch, Update, UpdateError, Updated, Write,
@@ -127,6 +130,10 @@ pub use ring::{
     RingStatus,
 };
 pub use starling_clock::{HybridTime, NodeId, Stamp};
+pub use starling_schema::{
+    Contract, Field, FieldInfo, Kind as ShapeKind, Schema, SchemaError, SchemaVersion, Shape,
+    Violation,
+};
 pub use starling_wire::{
     Action, Attributes, ChangesCursor, ChangesFrom, Condition, Cursor, Durability, ErrorCode,
     ErrorKind, GroupMember, GroupOffset, GroupRefusal, GroupState, JobReceipt, KeyspaceInfo,

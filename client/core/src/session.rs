@@ -84,6 +84,7 @@ impl Session {
             }
             Response::Topology(_)
             | Response::Previous(_)
+            | Response::Contract(_)
             | Response::TransactionRefused { .. }
             | Response::Queue(_)
             | Response::Status(_)

@@ -1,5 +1,6 @@
 //! What `starling backup` needs of a cluster: events as nodes have them, out of a partition and into one.
 
+mod contracts;
 mod quiet;
 mod reader;
 mod restore;

@@ -8,6 +8,7 @@
 
 mod append;
 mod conflict;
+pub(crate) mod contract;
 mod erase;
 mod get;
 mod history;
@@ -23,6 +24,7 @@ mod scan;
 mod step;
 mod transaction;
 mod update;
+pub(crate) mod value_check;
 mod write;
 
 use std::future::Future;
@@ -40,6 +42,7 @@ use crate::event::{EventInfo, Row};
 use crate::inner::Inner;
 pub use append::{Append, Appended};
 pub use conflict::KeyConflict;
+pub use contract::{AlterContract, ContractAltered, ContractError};
 pub use erase::{Erase, Erased};
 pub use get::Get;
 pub use history::{History, HistoryPages};
@@ -56,6 +59,7 @@ pub use transaction::{
     RefusalReason, RefusedStep, StepResult, Transacted, Transaction, TransactionError,
 };
 pub use update::{Update, Updated};
+pub use value_check::{CheckedPage, Inferred, Misfit, ValueCheck};
 pub use write::{Receipt, Write};
 
 /// Default rows or versions per page.

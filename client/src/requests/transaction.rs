@@ -165,29 +165,31 @@ impl RefusedStep {
         step: usize,
         asked: &TransactionStep,
         name: Option<String>,
-        reason: StepRefusal,
+        reason: &StepRefusal,
         found: Option<Version>,
-    ) -> Self {
+    ) -> Option<Self> {
         let update = match &asked.operation {
             StepOperation::Update(update) => &update.steps[..],
             StepOperation::Check | StepOperation::Read | StepOperation::Write(_) => &[],
         };
-        let reason = match reason {
+        let reason = match *reason {
             StepRefusal::Conflict { newest } => {
                 RefusalReason::Conflict { newest: newest.map(|it| it.0) }
             }
             StepRefusal::Rejected(rejected) => {
                 RefusalReason::Rejected(Rejection::in_transaction(rejected, update))
             }
+            // Nodes tell only each other. A client gets an error.
+            StepRefusal::Unfit(_) => return None,
         };
-        Self {
+        Some(Self {
             step,
             keyspace: asked.keyspace.0.clone(),
             key: asked.key.0.clone(),
             reason,
             name,
             found,
-        }
+        })
     }
 }
 
@@ -289,8 +291,8 @@ impl Transaction {
             }
             other => return Err(call.unexpected_response(&other).into()),
         };
-        let refused = RefusedStep::new(step, &steps[step], names[step].take(), reason, found);
-        Err(TransactionError::Refused(Box::new(refused)))
+        let refused = RefusedStep::new(step, &steps[step], names[step].take(), &reason, found);
+        Err(TransactionError::Refused(Box::new(refused.ok_or_else(ClientError::unexpected)?)))
     }
 }
 

@@ -16,6 +16,7 @@ mod backup;
 mod changes;
 pub mod codec;
 mod conditions;
+mod contract;
 mod counts;
 mod describe;
 mod erase;
@@ -57,6 +58,7 @@ pub use changes::{
     Change, ChangesCursor, ChangesFrom, ChangesItem, ChangesRequest, ParseCursorError,
 };
 pub use conditions::{CONDITIONS_BYTES_MAX, Conditions};
+pub use contract::{BREAKING_CHANGE, ContractRequest, ContractResponse, SchemaChange};
 pub use counts::{COUNTED_RANGES_MAX, LogRange, RangeCount};
 pub use describe::{Description, DurationClass, RequestedLevel};
 pub use erase::{ERASE_BYTES_MAX, ERASE_KEYS_MAX, EraseRequest, EraseResponse, ErasuresRequest};
@@ -102,7 +104,8 @@ pub use starling_event::{
     ATTRIBUTES_SIZE_MAX, Action, Annotation, Attributes, ERASED_HEADER, ERASED_PUT_HEADER, Erasure,
     ErasureReport, HASHED_KEY_PREFIX, HEADERS_OMITTED_HEADER, KEY_SIZE_MAX, KEYLESS_HEADER,
     Operator, PAYLOAD_SIZE_LIMIT, ParseTtlError, Provenance, PurgeStage, Rejected, RejectionReason,
-    RequestId, Role, SNAPSHOT_HEADER, TTL_HEADER, TTL_MS_MAX, Ttl, UPDATE_STEPS_MAX, sibling,
+    RequestId, Role, SNAPSHOT_HEADER, TTL_HEADER, TTL_MS_MAX, Ttl, UPDATE_STEPS_MAX, Violation,
+    sibling,
 };
 pub use starling_event::{DUE_HEADER, DueTime, ParseDueError, WAS_DUE_HEADER};
 pub use starling_event::{TRANSACTION_EVENTS_HEADER, TRANSACTION_HEADER, is_transaction_header};

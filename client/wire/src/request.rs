@@ -554,6 +554,13 @@ pub enum Request {
         /// The events.
         request: crate::PreviousRequest,
     },
+    /// Reads or changes a keyspace's schema and owner. Answered with [`Response::Contract`].
+    Contract {
+        /// The name of the keyspace.
+        keyspace: Text,
+        /// What to do.
+        request: crate::ContractRequest,
+    },
 }
 
 impl Request {
@@ -608,6 +615,7 @@ impl Request {
             }
             Self::Index { request, .. } => request.protocol(),
             Self::Previous { .. }
+            | Self::Contract { .. }
             | Self::LabeledTransaction { .. }
             | Self::ScanAt { .. }
             | Self::CountEvents { .. } => 5,

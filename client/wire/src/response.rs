@@ -240,6 +240,8 @@ pub enum Response {
         /// The value that the step has found.
         found: Box<Version>,
     },
+    /// To [`Request::Contract`].
+    Contract(crate::ContractResponse),
 }
 
 impl Response {

@@ -82,7 +82,7 @@ pub enum StepOutcome {
 }
 
 /// Why a step has refused its transaction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+#[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum StepRefusal {
     /// The step's condition does not hold.
     Conflict {
@@ -91,6 +91,8 @@ pub enum StepRefusal {
     },
     /// The update does not apply to the value, or the values that the steps return are too large.
     Rejected(Rejected),
+    /// Only between nodes: the result of the update does not fit the schema. A client gets an error.
+    Unfit(Box<crate::Violation>),
 }
 
 impl TransactionStep {

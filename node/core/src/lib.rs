@@ -60,6 +60,7 @@ pub use requests::{producers, reads, transactions, writes};
 pub use runtime::health::{Degradation, Health, MemberHealth};
 use runtime::kernel::{Kernel, Phase};
 use runtime::operations::OperationIds;
+pub use starling_schema as schema;
 pub use topology::cluster::Cluster;
 use topology::disks::Disks;
 use topology::format::NodeFormats;

@@ -197,6 +197,13 @@ impl Access {
         {
             steps.iter().flat_map(Need::of_step).try_for_each(|need| self.check_need(who, need))?;
         }
+        if let Request::Contract { keyspace, request: starling_wire::ContractRequest::Get } =
+            request
+            && self.check_need(who, Need::In(Right::Write, keyspace)).is_ok()
+        {
+            // A writer has to know the schema too.
+            return Ok(());
+        }
         if let Request::Ring(request) = request {
             check_certificate(who, request)?;
         }

@@ -1,8 +1,8 @@
 //! [`Need`]: the right that a request needs.
 
 use starling_wire::{
-    BackupRequest, ErasuresRequest, GroupRequest, IndexRequest, QueueRequest, Request, RingEdit,
-    RingRequest, StepOperation, TransactionStep,
+    BackupRequest, ContractRequest, ErasuresRequest, GroupRequest, IndexRequest, QueueRequest,
+    Request, RingEdit, RingRequest, StepOperation, TransactionStep,
 };
 
 use super::Right;
@@ -93,6 +93,7 @@ impl<'a> Need<'a> {
             }
             Request::Group { group, .. } => Self::InGroup(Right::Read, group),
             Request::Queue { keyspace, queue, request } => Self::of_queue(keyspace, queue, request),
+            Request::Contract { keyspace, request } => Self::of_contract(keyspace, request),
             Request::Ring(request) => Self::of_ring(request),
             Request::Erasures(ErasuresRequest::Hurry)
             | Request::RequireLogins(_)
@@ -111,6 +112,16 @@ impl<'a> Need<'a> {
             | Request::KeyspaceLayouts
             | Request::KeyspaceDefinitions
             | Request::KeyspaceList => Self::Nothing,
+        }
+    }
+
+    fn of_contract(keyspace: &'a str, request: &ContractRequest) -> Self {
+        match request {
+            ContractRequest::Get => Self::In(Right::Read, keyspace),
+            ContractRequest::Alter { .. } | ContractRequest::Restore { .. } => {
+                Self::In(Right::Admin, keyspace)
+            }
+            ContractRequest::Hashes => Self::Nothing,
         }
     }
 

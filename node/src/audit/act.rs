@@ -9,9 +9,9 @@
 use starling_core::groups::records::GROUPS;
 use starling_core::producers::Record;
 use starling_wire::{
-    APPEND_EVENTS_MAX, Action, BackupRequest, EraseRequest, ErasuresRequest, GroupOffset,
-    GroupRequest, ImportRequest, IndexRequest, KeyEvents, KeyspaceStep, QueueRequest, QueueSetting,
-    Request, RingEdit, RingRequest, WireNode,
+    APPEND_EVENTS_MAX, Action, BackupRequest, ContractRequest, EraseRequest, ErasuresRequest,
+    GroupOffset, GroupRequest, ImportRequest, IndexRequest, KeyEvents, KeyspaceStep, QueueRequest,
+    QueueSetting, Request, RingEdit, RingRequest, SchemaChange, WireNode,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -93,6 +93,7 @@ impl Act {
             }
             Request::KeyspaceDrop { name, .. } => Self::in_keyspace("drop keyspace", name),
             Request::KeyspaceStep { name, step, .. } => of_step(name, *step),
+            Request::Contract { keyspace, request } => of_contract(keyspace, request)?,
             Request::Erase { keyspace, request } => of_erasure(keyspace, request),
             Request::Erasures(ErasuresRequest::Hurry) => Self::new("hurry erasures"),
             Request::Index { keyspace, request: IndexRequest::Create { name, field } } => {
@@ -185,6 +186,22 @@ fn of_offsets(offsets: &[GroupOffset]) -> Option<Act> {
     };
     let shown: Vec<String> = offsets.iter().take(ITEMS_MAX).map(describe).collect();
     Some(Act::in_keyspace("set offsets", &offsets.first()?.keyspace).with(&shown.join(", ")))
+}
+
+fn of_contract(keyspace: &str, request: &ContractRequest) -> Option<Act> {
+    let ContractRequest::Alter { schema, owner, is_forced, .. } = request else { return None };
+    let name = match schema {
+        SchemaChange::Keep => "set owner",
+        SchemaChange::Set(_) => "set schema",
+        SchemaChange::Remove => "remove schema",
+    };
+    let forced = is_forced.then(|| "forced".to_owned());
+    let details: Vec<_> = forced
+        .into_iter()
+        .chain(owner.as_ref().map(|it| format!("owner: {}", it.as_str())))
+        .collect();
+    let act = Act::in_keyspace(name, keyspace);
+    Some(if details.is_empty() { act } else { act.with(&details.join(", ")) })
 }
 
 fn of_step(keyspace: &str, step: KeyspaceStep) -> Act {

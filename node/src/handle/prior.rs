@@ -43,6 +43,10 @@ impl Prior {
             | Request::KeyspaceDefine { settings, .. } => Subject::Keyspace(own(&settings.name)?),
             Request::KeyspaceDrop { name, .. }
             | Request::KeyspaceStep { name, .. }
+            | Request::Contract {
+                keyspace: name,
+                request: starling_wire::ContractRequest::Alter { .. },
+            }
             | Request::Import { keyspace: name, .. }
             | Request::Backup {
                 keyspace: name,

@@ -28,6 +28,7 @@ mod role;
 mod transaction;
 mod update;
 pub mod varint;
+mod violation;
 
 use std::str::FromStr;
 
@@ -55,6 +56,7 @@ pub use reader::Reader;
 pub use role::Role;
 pub use transaction::{TRANSACTION_EVENTS_HEADER, TRANSACTION_HEADER, is_transaction_header};
 pub use update::{Operator, Rejected, RejectionReason, UPDATE_STEPS_MAX};
+pub use violation::Violation;
 
 /// Header of the events of records without a key.
 pub const KEYLESS_HEADER: &str = "starling.keyless";

@@ -197,7 +197,7 @@ fn numbered(sequence: u8, ms: u64) -> Event {
 }
 
 fn stamped(write: OrderedWrite) -> StampedWrite {
-    StampedWrite { write, has_revisions: false, now_ms: 0 }
+    StampedWrite { write, has_revisions: false, now_ms: 0, schema: None }
 }
 
 fn write(event: Event, expected: Expected) -> StampedWrite {

@@ -27,6 +27,8 @@ const RESULT_BYTES_MAX: usize = 1 << 20;
 pub(super) const READ_BYTES_MAX: usize = 16 << 20;
 /// The same for the bytes that its updates parse: about what the worst single update takes.
 const PARSED_BYTES_MAX: usize = 80 << 20;
+/// The same for the steps of checking values against their schema.
+const SCHEMA_WORK_MAX: u64 = 2 * starling_schema::WORK_MAX;
 
 /// A step that holds.
 struct Accepted {
@@ -186,6 +188,7 @@ impl CutBuilder<'_> {
             if RESULT_BYTES_MAX < result_bytes
                 || READ_BYTES_MAX < taken.updated_bytes
                 || PARSED_BYTES_MAX < taken.parser.bytes()
+                || SCHEMA_WORK_MAX < taken.schema_work
             {
                 return Ok(too_large(place));
             }
@@ -227,7 +230,10 @@ impl CutBuilder<'_> {
                 let old = self.read(step, followed, now_ms, taken)?;
                 let old = old.filter(|it| it.action == Action::Put);
                 match updates::apply(patch, old.as_ref(), now_ms, &mut taken.parser) {
-                    Ok(new) => (vec![new.clone()], written(Some(new.payload))),
+                    Ok(new) => match taken.check_result(&new) {
+                        Ok(()) => (vec![new.clone()], written(Some(new.payload))),
+                        Err(violation) => return Ok(Err(StepFailure::Unfit(violation))),
+                    },
                     Err(rejected) => return Ok(Err(StepFailure::Rejected(rejected))),
                 }
             }

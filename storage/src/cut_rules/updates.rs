@@ -1,9 +1,10 @@
 //! Evaluates updates. Each update becomes a put of the value that results from its JSON patch.
 
 use starling_event::{
-    DUE_HEADER, Rejected, RejectionReason, SNAPSHOT_HEADER, WAS_DUE_HEADER, is_transaction_header,
-    room_to_fall_due,
+    DUE_HEADER, Rejected, RejectionReason, SNAPSHOT_HEADER, Violation, WAS_DUE_HEADER,
+    is_transaction_header, room_to_fall_due,
 };
+use starling_schema::WORK_MAX;
 
 use super::CutBuilder;
 use super::conditions::Verdict;
@@ -24,7 +25,15 @@ const PARSED_BYTES_MAX: usize = 4 << 20;
 impl Taken {
     /// Whether the cut has read or parsed so many values that it takes no further write that needs one.
     pub(super) fn has_read_enough(&self) -> bool {
-        UPDATED_BYTES_MAX <= self.updated_bytes || PARSED_BYTES_MAX <= self.parser.bytes()
+        UPDATED_BYTES_MAX <= self.updated_bytes
+            || PARSED_BYTES_MAX <= self.parser.bytes()
+            || WORK_MAX <= self.schema_work
+    }
+
+    /// Checks the result of an update against the schema, and counts that work.
+    pub(super) fn check_result(&mut self, result: &Event) -> Result<(), Box<Violation>> {
+        let Some(schema) = &self.schema else { return Ok(()) };
+        schema.check_counting(&result.payload, &mut self.schema_work).map_err(Box::new)
     }
 }
 
@@ -51,7 +60,10 @@ impl CutBuilder<'_> {
         let old = old.filter(|it| it.action == Action::Put && it.expired(now_ms).is_none());
         taken.updated_bytes += old.as_ref().map_or(0, Event::data_size);
         Ok(match apply(update, old.as_ref(), now_ms, &mut taken.parser) {
-            Ok(new) => (ConditionOutcome::Taken, vec![(new, followed)]),
+            Ok(new) => match taken.check_result(&new) {
+                Ok(()) => (ConditionOutcome::Taken, vec![(new, followed)]),
+                Err(violation) => (ConditionOutcome::Unfit(violation), Vec::new()),
+            },
             Err(rejected) => (ConditionOutcome::Rejected(rejected), Vec::new()),
         })
     }

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use starling_clock::Stamp;
 use starling_event::cut::CUT_EVENTS_MAX;
 use starling_mutation::{self as mutation, Mutation};
+use starling_schema::Schema;
 
 use super::CutBuilder;
 use crate::{
@@ -46,6 +47,10 @@ pub(super) struct Taken {
     pub(super) updated_bytes: usize,
     /// Counts the bytes that updates have parsed.
     pub(super) parser: crate::json::Parser,
+    /// The schema that the results of the current write's updates must fit.
+    pub(super) schema: Option<Schema>,
+    /// Total steps of checking those results: see [`starling_schema::WORK_MAX`].
+    pub(super) schema_work: u64,
     /// Keys of the log may be locked, by this cut or an earlier one.
     pub(super) has_locks: bool,
 }
@@ -168,6 +173,7 @@ impl CutBuilder<'_> {
         evaluated: &mut Evaluated,
     ) -> Result<Evaluation, Error> {
         let now_ms = stamped.now_ms;
+        taken.schema.clone_from(&stamped.schema);
         match &stamped.write {
             OrderedWrite::Conditional(event, expected) => {
                 self.evaluate_conditional(event, *expected, now_ms, taken)

@@ -5,7 +5,8 @@ use std::slice;
 
 use bytes::Bytes;
 use starling_clock::Stamp;
-use starling_event::{Event, Lock, LogId, Rejected, RequestId, lock_key};
+use starling_event::{Event, Lock, LogId, Rejected, RequestId, Violation, lock_key};
+use starling_schema::Schema;
 
 use super::{Transacted, TransactionWrite};
 
@@ -233,6 +234,8 @@ pub struct StampedWrite {
     pub has_revisions: bool,
     /// Values have expired if their deadlines are at or before this, in milliseconds.
     pub now_ms: u64,
+    /// The schema that the results of its updates must fit.
+    pub schema: Option<Schema>,
 }
 
 impl StampedWrite {
@@ -312,6 +315,8 @@ pub enum ConditionOutcome {
     Reused,
     /// It is an update that does not apply to the value.
     Rejected(Rejected),
+    /// It is an update whose result does not fit the schema.
+    Unfit(Box<Violation>),
     /// The cut has had enough to evaluate, and ends before it. It waits for the next cut.
     Postponed,
     /// A transaction holds this lock on one of its keys. It has to wait.

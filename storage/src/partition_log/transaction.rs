@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use starling_clock::Stamp;
-use starling_event::{Event, Holder, LogId, Rejected, RequestId, sibling};
+use starling_event::{Event, Holder, LogId, Rejected, RequestId, Violation, sibling};
 
 use super::Expected;
 
@@ -156,12 +156,14 @@ pub enum StepResult {
 }
 
 /// Why a step refuses its transaction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StepFailure {
     /// The key is not as expected. This is the stamp of its newest event, if it has one.
     Conflict(Option<Stamp>),
     /// The update does not apply to the value, or the values are too large.
     Rejected(Rejected),
+    /// The result of the update does not fit the schema.
+    Unfit(Box<Violation>),
 }
 
 impl Operation {

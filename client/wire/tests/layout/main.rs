@@ -7,6 +7,7 @@ use starling_wire::codec::{self, bincode};
 use starling_wire::{ChangesItem, KeyspaceSetting, Level, LogItem, Request, Response};
 
 mod backup;
+mod contracts;
 mod counts;
 mod erasing;
 mod facts;

@@ -174,7 +174,7 @@ fn requests() -> Vec<Request> {
     requests.extend(crate::erasing::requests(self::version().stamp));
     requests.extend(crate::fields::requests(&self::version()));
     requests.extend([crate::retries::request(), crate::counts::request()]);
-    [requests, crate::selections::requests()].concat()
+    [requests, crate::selections::requests(), crate::contracts::requests()].concat()
 }
 
 fn requests_of_protocol_4() -> Vec<Request> {
@@ -430,6 +430,7 @@ fn responses_about_values() -> Vec<Response> {
     [
         crate::fields::responses(version()),
         crate::selections::responses(version()),
+        crate::contracts::responses(),
         crate::retries::responses(version().stamp),
         crate::counts::responses(),
     ]

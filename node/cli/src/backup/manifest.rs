@@ -62,6 +62,9 @@ pub(super) struct Keyspace {
     pub(super) protected: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) ttl_ms: Option<u64>,
+    /// Its schemas and its owner, in the cluster's own encoding.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) contract: Option<Base64>,
     pub(super) created_ms: u64,
     /// It can be restored to this time and later ones.
     pub(super) since_ms: u64,
@@ -87,8 +90,8 @@ impl Keyspace {
     }
 
     pub(super) fn has_settings_of(&self, other: &Self) -> bool {
-        (&self.settings, self.protected, self.ttl_ms)
-            == (&other.settings, other.protected, other.ttl_ms)
+        (&self.settings, self.protected, self.ttl_ms, &self.contract)
+            == (&other.settings, other.protected, other.ttl_ms, &other.contract)
     }
 }
 

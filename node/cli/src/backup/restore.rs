@@ -333,6 +333,9 @@ async fn begin<'a>(
     let begin =
         BackupRequest::Begin { source, settings, replication, until_ms, ttl_ms: keyspace.ttl_ms };
     let restore = Restore::begin(client, name, keyspace.id.0, begin).await?;
+    if let Some(contract) = &keyspace.contract {
+        client.restore_contract((name, restore.id()), contract.0.clone()).await?;
+    }
     erasures.apply(&restore, &keyspace.name, name).await?;
     Ok(Restored { point, name, restore, ends: BTreeMap::new() })
 }

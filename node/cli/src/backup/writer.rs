@@ -13,6 +13,7 @@ use rand::TryRng;
 use rand::rngs::SysRng;
 use starling_wire::KeyspaceState;
 use tokio::sync::mpsc::channel;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::journal::{Journal, Tips};
 use super::manifest::{Base64, Hex, Keyspace, Manifest};
@@ -127,8 +128,9 @@ impl<'a> Writer<'a> {
         if round.keyspaces.is_empty() {
             return self.journal.record(unfinished).await.map(|()| false);
         }
+        let contracts = round.client.contract_hashes().await?;
         let keyspaces: Vec<Keyspace> = stream::iter(&round.keyspaces)
-            .map(|state| self.describe(round, state))
+            .map(|state| self.describe(round, state, contracts.get(&state.id).copied()))
             .buffered(CONCURRENT_REQUESTS)
             .try_collect()
             .await?;
@@ -157,7 +159,17 @@ impl<'a> Writer<'a> {
         &self,
         round: &Round<'_>,
         state: &KeyspaceState,
+        contract_hash: Option<u64>,
     ) -> Result<Keyspace, Failure> {
+        // Without a hash the keyspace has no contract, or was dropped during the round. A contract never
+        // goes away otherwise, so the known one holds in both cases.
+        let known = self.keyspaces.get(&state.id).and_then(|known| known.contract.clone());
+        let contract = match contract_hash {
+            Some(hash) if known.as_ref().is_none_or(|known| xxh3_64(&known.0) != hash) => {
+                Some(Base64(round.client.encoded_contract(&state.name).await?))
+            }
+            _ => known,
+        };
         let indexes = round.indexes.iter().filter(|it| it.source.0 == state.id);
         let tips = self.journal.tips.range((state.id, 0)..=(state.id, u32::MAX));
         let keyspace = Keyspace {
@@ -167,6 +179,7 @@ impl<'a> Writer<'a> {
             settings: Base64(state.settings.0.clone()),
             protected: state.is_protected,
             ttl_ms: state.ttl_ms,
+            contract,
             created_ms: state.created_ms,
             since_ms: tips.map(|(_, tip)| tip.since_ms).fold(state.created_ms, u64::max),
             changed_ms: None,

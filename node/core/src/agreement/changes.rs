@@ -142,6 +142,10 @@ pub(super) fn answer(kernel: &mut Kernel, pending: PendingChange, nodes: Result<
             let import = keyspaces.get_id(id).and_then(|keyspace| keyspace.import);
             Response::Import { import: import.map(Import::to_wire), nodes }
         }
+        Change::Contract { id, .. } => match keyspaces.get_id(id) {
+            Some(keyspace) => super::contracts::response(keyspace, nodes),
+            None => Response::Error(Refusal::KeyspaceDropped.into()),
+        },
         Change::RequireLogins(_) => Response::LoginsSet { nodes },
         Change::Ring(_) => Response::Ring(Box::new(ring_response(kernel, response))),
     };

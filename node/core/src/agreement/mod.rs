@@ -16,6 +16,7 @@
 //!   bound are neither accepted nor passed on.
 
 mod changes;
+mod contracts;
 mod install;
 mod last_value;
 pub mod proposal;

@@ -10,7 +10,7 @@ use starling_wire::{
     Header, KeyspaceInfo, KeyspaceOption, KeyspaceSettings, KeyspaceStep, Layout, Request, Response,
 };
 
-use super::{Agreement, nodes_for_keyspaces};
+use super::{Agreement, contracts, nodes_for_keyspaces};
 use crate::base::error::Refusal;
 use crate::base::types::Client;
 use crate::keyspaces::settings::ENVELOPES_SUFFIX;
@@ -27,6 +27,12 @@ impl Agreement {
         header: &Header,
         request: Request,
     ) -> Result<(), Refusal> {
+        if let Request::Contract { keyspace, request } = &request
+            && let Some(response) = contracts::inquire(kernel, keyspace, request)?
+        {
+            kernel.answer(client, response);
+            return Ok(());
+        }
         let response = match request {
             Request::KeyspaceList | Request::KeyspaceLayouts | Request::KeyspaceDefinitions => {
                 list(kernel, &request)
@@ -110,6 +116,7 @@ fn change_of(kernel: &Kernel, request: Request) -> Result<Change, Refusal> {
             let is_kept = kernel.features().has_keyspace_lifecycle();
             Ok(Change::Drop { name: known_part(&name), id: id.map(KeyspaceId), is_kept })
         }
+        Request::Contract { keyspace, request } => contracts::change_of(kernel, &keyspace, request),
         Request::RequireLogins(are_required) => {
             kernel.require(Features::has_login_requirement)?;
             Ok(Change::RequireLogins(are_required))

@@ -305,6 +305,15 @@ pub enum Refusal {
     #[error("step {0}: {1}")]
     InStep(usize, Box<Refusal>),
     /// Nothing happened.
+    #[error("{0}; nothing was written")]
+    Unfit(Box<starling_schema::Violation>),
+    /// Nothing happened.
+    #[error(transparent)]
+    SchemaInvalid(starling_schema::SchemaError),
+    /// Nothing happened.
+    #[error("{}{}", starling_wire::BREAKING_CHANGE, .0)]
+    BreakingChange(String),
+    /// Nothing happened.
     #[error("the transaction was given up, because {}: try again", .0.trim_end_matches(": try again"))]
     Undecided(String),
     /// Nothing happened.
@@ -335,6 +344,9 @@ impl Refusal {
             Self::LevelNotForReads => ErrorCode::LevelNotForReads,
             Self::InStep(_, refusal) => refusal.code(),
             Self::OutOfBounds(_)
+            | Self::Unfit(_)
+            | Self::SchemaInvalid(_)
+            | Self::BreakingChange(_)
             | Self::NotConditionalOnly { .. }
             | Self::KeyspacesFull
             | Self::NotImporting

@@ -63,6 +63,7 @@ impl Core {
             | Request::KeyspaceAlter { .. }
             | Request::KeyspaceStep { .. }
             | Request::KeyspaceDrop { .. }
+            | Request::Contract { .. }
             | Request::RequireLogins(_) => {
                 agreement.handle_request(kernel, client, &header, request)
             }

@@ -16,6 +16,9 @@
 //! format 3, all that follows a byte 5, the number of keyspaces (4), and the lifecycle of each,
 //! by id.
 //!
+//! If any keyspace has a [contract](StoredContract), which takes data format 6, all that follows a byte 8,
+//! the number of contracts (4), and the keyspace id (8), the size (4) and the encoding of each, by id.
+//!
 //! Once the requirement of [`Logins`] was set or lifted, which takes data format 5, all that follows
 //! a byte 6, the stamp of the decision (16), and 1 if they are required or else 0 (1).
 //!
@@ -39,6 +42,7 @@ use starling_storage::KeyspaceId;
 
 use super::{
     Applied, DEFAULT_KEYSPACE, Import, Keyspace, KeyspaceSpec, Keyspaces, Lifecycle, Logins,
+    StoredContract,
 };
 use crate::base::fields::Writer;
 use crate::base::limits::{KEYSPACES_MAX, STARTS_MAX};
@@ -51,6 +55,7 @@ const VERSION_WITH_RING: u8 = 4;
 const VERSION_WITH_LIVES: u8 = 5;
 const VERSION_WITH_LOGINS: u8 = 6;
 const VERSION_WITH_APPLIED: u8 = 7;
+const VERSION_WITH_CONTRACTS: u8 = 8;
 const LOGINS_SIZE: usize = 1 + Stamp::SIZE + 1;
 const MAKER_SIZE: usize = 16;
 const KEYSPACE_SIZE_MAX: usize =
@@ -95,6 +100,14 @@ impl Capacity {
 }
 
 impl Keyspaces {
+    /// How many keyspaces of the largest size would take as much room as these do with their contracts.
+    pub(super) fn room_taken(&self) -> usize {
+        // A contract follows the id of its keyspace and its own size, and the first one also a head.
+        let sizes = self.by_id.values().map(|it| it.contract.encoded().len());
+        let bytes: usize = sizes.filter(|size| *size > 0).map(|size| size + 8 + 4 + 5).sum();
+        self.by_id.len() + bytes.div_ceil(KEYSPACE_SIZE_MAX)
+    }
+
     /// Encodes the keyspaces for gossip and disk.
     pub fn encode(&self) -> Vec<u8> {
         let (mut out, all) = (Writer::default(), || self.by_id.values());
@@ -106,6 +119,11 @@ impl Keyspaces {
         }
         if let Some(are_required) = self.logins.decision() {
             out.u8(VERSION_WITH_LOGINS).stamp(self.logins.decided).u8(are_required.into());
+        }
+        let with_contracts: Vec<_> = all().filter(|it| !it.contract.encoded().is_empty()).collect();
+        if !with_contracts.is_empty() {
+            out.u8(VERSION_WITH_CONTRACTS);
+            out.list(with_contracts, |out, it| _ = out.u64(it.id.0).bytes(it.contract.encoded()));
         }
         if all().any(|it| it.lifecycle != Lifecycle::default() || it.ttl().is_some()) {
             out.u8(VERSION_WITH_LIVES);
@@ -126,18 +144,19 @@ impl Keyspaces {
 
     /// Reverses [`Self::encode`]; `None` if the bytes are invalid.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        Self::default().decode_additions(bytes)
+        Self::default().decode_successor(bytes)
     }
 
     /// As [`Self::decode`]. If the bytes have all keyspaces of `self` unchanged, as after a creation,
     /// those are shared instead of being decoded again. `self` must itself have been decoded.
     pub(crate) fn decode_successor(&self, bytes: &[u8]) -> Option<Self> {
-        self.decode_additions(bytes).or_else(|| Self::decode(bytes))
+        self.decode_additions(bytes, self).or_else(|| Self::default().decode_additions(bytes, self))
     }
 
     /// Decodes a value that has all keyspaces of `self`; `None` if it is any other. Their stamps only
     /// suggest that they are unchanged. The proof is that the result has these bytes as its encoding.
-    fn decode_additions(&self, bytes: &[u8]) -> Option<Self> {
+    /// Contracts that `earlier` has too are shared with it, so that their schemas stay compiled.
+    fn decode_additions(&self, bytes: &[u8], earlier: &Self) -> Option<Self> {
         let mut from = Reader(bytes);
         let (by_id, by_name) = (Arc::clone(&self.by_id), Arc::clone(&self.by_name));
         let mut keyspaces = Self { by_id, by_name, ..Self::default() };
@@ -154,6 +173,11 @@ impl Keyspaces {
             from = Reader(behind);
             let decided = from.stamp().ok()?;
             keyspaces.logins = Logins { decided, are_required: from.u8().ok()? != 0 };
+        }
+        let mut contracts = Vec::new();
+        if let [VERSION_WITH_CONTRACTS, behind @ ..] = from.0 {
+            from = Reader(behind);
+            contracts = from.list(|from| Ok((KeyspaceId(from.u64()?), from.bytes()?))).ok()?;
         }
         let mut lives = Vec::new().into_iter();
         if let [VERSION_WITH_LIVES, behind @ ..] = from.0 {
@@ -190,13 +214,37 @@ impl Keyspaces {
         if expected.next().is_some() {
             return None;
         }
-        while !from.0.is_empty() {
-            let known = keyspaces.by_id.get(&KeyspaceId(from.u64().ok()?))?;
-            let import = Some(Import::decode(&mut from)?);
-            keyspaces.insert(Arc::new(Keyspace { import, ..(**known).clone() }));
-        }
+        keyspaces.attach_imports(from)?;
+        keyspaces.attach_contracts(contracts, earlier)?;
         let is_whole = keyspaces.get(DEFAULT_KEYSPACE).is_some() && keyspaces.encode() == bytes;
         is_whole.then_some(keyspaces)
+    }
+
+    fn attach_imports(&mut self, mut from: Reader<'_>) -> Option<()> {
+        while !from.0.is_empty() {
+            let known = self.by_id.get(&KeyspaceId(from.u64().ok()?))?;
+            let import = Some(Import::decode(&mut from)?);
+            self.insert(Arc::new(Keyspace { import, ..(**known).clone() }));
+        }
+        Some(())
+    }
+
+    fn attach_contracts(
+        &mut self,
+        contracts: Vec<(KeyspaceId, &[u8])>,
+        earlier: &Self,
+    ) -> Option<()> {
+        for (id, encoded) in contracts {
+            let known = self.by_id.get(&id)?;
+            let same =
+                earlier.get_id(id).map(|it| &it.contract).filter(|it| it.encoded() == encoded);
+            let contract =
+                same.cloned().or_else(|| StoredContract::decode(encoded.to_vec().into()))?;
+            if contract != known.contract {
+                self.insert(Arc::new(Keyspace { contract, ..(**known).clone() }));
+            }
+        }
+        Some(())
     }
 }
 

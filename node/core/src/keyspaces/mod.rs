@@ -15,6 +15,7 @@
 mod alteration;
 mod applied;
 mod codec;
+mod contract;
 mod import;
 mod index;
 mod lifecycle;
@@ -44,6 +45,7 @@ use applied::Applied;
 pub(crate) use applied::Fingerprint;
 pub use codec::Capacity;
 pub(crate) use codec::has_ring;
+pub use contract::{ContractChange, NextSchema, StoredContract};
 pub use import::Import;
 pub use index::{IndexSpec, is_internal};
 pub use lifecycle::{Lifecycle, LifecycleStep, Stage};
@@ -86,6 +88,8 @@ pub struct Keyspace {
     pub lifecycle: Lifecycle,
     /// Where its logs begin, if records were deleted.
     pub starts: Starts,
+    /// Its schemas and its owner.
+    pub contract: StoredContract,
 }
 
 impl Keyspace {
@@ -93,7 +97,8 @@ impl Keyspace {
         let is_mutated = mutation::is(Mutation::SameKeyspaceId);
         let id = KeyspaceId::of(&settings.name, if is_mutated { Stamp::ZERO } else { created });
         let (lifecycle, starts) = (Lifecycle::default(), Starts::new());
-        Self { id, settings, created, changed, import: None, lifecycle, starts }
+        let contract = StoredContract::default();
+        Self { id, settings, created, changed, import: None, lifecycle, starts, contract }
     }
 
     /// The time to live of values that name none.
@@ -212,6 +217,15 @@ pub enum Change {
         /// Whether the import ends.
         ends: bool,
     },
+    /// Change the schema or the owner of a keyspace.
+    Contract {
+        /// Its name.
+        name: String,
+        /// Its id.
+        id: KeyspaceId,
+        /// What changes.
+        change: ContractChange,
+    },
     /// Change the ring.
     Ring(RingChange),
     /// Set or lift the requirement of logins.
@@ -231,6 +245,7 @@ impl Change {
             | Self::Drop { .. }
             | Self::Lifecycle { .. }
             | Self::Import { .. }
+            | Self::Contract { .. }
             | Self::RequireLogins(_) => false,
         }
     }
@@ -242,6 +257,7 @@ impl Change {
             Self::Alter { name, .. }
             | Self::Drop { name, .. }
             | Self::Lifecycle { name, .. }
+            | Self::Contract { name, .. }
             | Self::Import { name, .. } => name,
             Self::Ring(_) | Self::RequireLogins(_) => "",
         }
@@ -324,6 +340,10 @@ impl Keyspaces {
             Change::Alter { name, id, alteration } => {
                 self.alter(capacity, (name, *id), alteration, stamp)?;
             }
+            Change::Contract { name, id, change } => {
+                let known = self.get_named(name, *id).cloned().ok_or(Refusal::KeyspaceDropped)?;
+                self.change_contract(capacity, &known, change, stamp)?;
+            }
             Change::Ring(change) => self.change_ring(capacity, change, stamp)?,
             Change::RequireLogins(are_required) => self.require_logins(*are_required, stamp),
             Change::Lifecycle { name, id, step } => {
@@ -370,7 +390,7 @@ impl Keyspaces {
             // Happens once in 2^64 pairs, and would lose data silently. Another time gives another id.
             return Err(Refusal::KeyspacesBusy);
         }
-        while !capacity.fits(self.made.len() + 1, self.by_id.len() + 1, self.ring_size()) {
+        while !capacity.fits(self.made.len() + 1, self.room_taken() + 1, self.ring_size()) {
             let dropped = self.first_dropped().ok_or(Refusal::KeyspacesFull)?.id;
             self.remove(dropped);
         }

@@ -489,6 +489,8 @@ pub enum ConditionAnswer {
     Locked,
     /// To a phase of a transaction: it was evaluated.
     Transacted(TransactionAnswer),
+    /// To an update, from data format 6 on: its result does not fit the schema.
+    Unfit(Box<starling_event::Violation>),
 }
 
 /// The outcome of one event at a replica.

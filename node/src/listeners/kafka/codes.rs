@@ -23,6 +23,11 @@ pub(super) fn code_of(error: &WireError) -> Code {
             Code::RequestTimedOut
         }
         ErrorCode::KeyEmpty | ErrorCode::KeyTooLarge => Code::InvalidRecord,
+        ErrorCode::OutOfBounds
+            if starling_wire::Violation::reported_in(&error.message).is_some() =>
+        {
+            Code::InvalidRecord
+        }
         ErrorCode::PayloadTooLarge => Code::MessageTooLarge,
         ErrorCode::ConditionalOnly => Code::PolicyViolation,
         ErrorCode::KeyspaceNameInvalid => Code::InvalidTopic,

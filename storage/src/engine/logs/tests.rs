@@ -150,7 +150,7 @@ fn a_late_event_waits_while_a_gap_may_hold_a_newer_one() {
 }
 
 fn stamped(write: OrderedWrite) -> StampedWrite {
-    StampedWrite { write, has_revisions: false, now_ms: 0 }
+    StampedWrite { write, has_revisions: false, now_ms: 0, schema: None }
 }
 
 fn conditional(event: Event, expected: Expected) -> StampedWrite {

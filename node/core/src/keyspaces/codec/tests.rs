@@ -40,6 +40,7 @@ fn sample(lifecycle: Lifecycle, ttl_ms: Option<u64>, ring: Option<Ring>) -> Keys
     };
     keyspaces.insert(Arc::new(Keyspace {
         id: KeyspaceId::of(DEFAULT_KEYSPACE, Stamp::ZERO),
+        contract: StoredContract::default(),
         settings: KeyspaceSpec { ttl_ms, ..sample_settings() },
         created: Stamp::ZERO,
         changed: stamp("2000.2@7"),

@@ -10,8 +10,8 @@
 
 use bytes::Bytes;
 use starling_clock::Stamp;
-use starling_event::Rejected;
 use starling_event::cut::CUT_EVENTS_MAX;
+use starling_event::{Rejected, Violation};
 use starling_storage::{ConditionOutcome, Lock, LogReport, OrderedWrite, StampedWrite};
 use starling_wire::Variation;
 
@@ -47,6 +47,8 @@ pub(crate) enum Settled {
     /// The write is an update, and has produced this stamp and this value.
     Updated(Stamp, Bytes),
     Rejected(Rejected),
+    /// The write is an update whose result does not fit the schema.
+    Unfit(Box<Violation>),
     /// The write is a phase of a transaction.
     Transacted(TransactionAnswer),
 }
@@ -94,6 +96,7 @@ impl Verdict {
             ConditionOutcome::Conflict(newest) => Settled::Conflict(newest),
             ConditionOutcome::Reused => Settled::Reused,
             ConditionOutcome::Rejected(rejected) => Settled::Rejected(rejected),
+            ConditionOutcome::Unfit(violation) => Settled::Unfit(violation),
             ConditionOutcome::Transacted(outcome) => {
                 Settled::Transacted(transacted::answer(write.first(), outcome))
             }

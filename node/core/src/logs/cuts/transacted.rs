@@ -22,6 +22,7 @@ pub(super) fn answer(first: Stamp, outcome: Transacted) -> TransactionAnswer {
                     StepRefusal::Conflict { newest: newest.map(WireStamp) }
                 }
                 StepFailure::Rejected(rejected) => StepRefusal::Rejected(rejected),
+                StepFailure::Unfit(violation) => StepRefusal::Unfit(violation),
             };
             match found {
                 Some(found) => TransactionAnswer::RefusedFor {

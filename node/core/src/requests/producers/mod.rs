@@ -258,6 +258,7 @@ fn checked(
             attributes,
             payload,
         };
+        keyspace.check_values(&event)?;
         if event.is_batch() {
             deadlines::check_batch(kernel, &event)?;
         } else {

@@ -307,7 +307,7 @@ fn status_of_refusal(refused: &RefusedStep, floor: Stamp, attempt: &Attempt) -> 
     let found = attempt.plan.steps().find(|(.., place)| *place == refused.step);
     let (log, step, _) = found.expect("it is a step of the plan");
     let step = (log.keyspace.0, step.key.clone().into());
-    Status::Refused { digest: attempt.plan.digest, step, reason: refused.reason }
+    Status::Refused { digest: attempt.plan.digest, step, reason: refused.reason.clone() }
 }
 
 /// Merges a later outcome of a step into the known one. Takes the value from the lock phase, and

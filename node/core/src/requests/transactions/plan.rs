@@ -77,10 +77,13 @@ pub(super) struct RefusedStep {
 impl From<RefusedStep> for Response {
     fn from(refused: RefusedStep) -> Self {
         let step = u8::try_from(refused.step).expect("a transaction has at most 100 steps");
-        let reason = refused.reason;
-        match refused.found {
-            Some(found) => Self::TransactionRefusedFor { step, reason, found },
-            None => Self::TransactionRefused { step, reason },
+        match (refused.reason, refused.found) {
+            // Clients get the same error as for a step that puts such a value.
+            (StepRefusal::Unfit(violation), _) => Self::Error(
+                Refusal::InStep(refused.step, Box::new(Refusal::Unfit(violation))).into(),
+            ),
+            (reason, Some(found)) => Self::TransactionRefusedFor { step, reason, found },
+            (reason, None) => Self::TransactionRefused { step, reason },
         }
     }
 }
@@ -319,7 +322,9 @@ impl EventMaker<'_> {
             StepOperation::Write(events) => {
                 let events =
                     (0..).zip(events.iter()).map(|(at, new)| self.event(asked, at, new, None));
-                Operation::Write(events.collect::<Result<_, _>>()?)
+                let events: Vec<Event> = events.collect::<Result<_, _>>()?;
+                events.iter().try_for_each(|event| self.keyspace.check_values(event))?;
+                Operation::Write(events)
             }
             StepOperation::Update(update) if update.version.is_some() => {
                 return Err(Refusal::Malformed("the version of an update is the step's condition"));

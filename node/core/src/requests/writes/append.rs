@@ -138,7 +138,9 @@ fn add_events(
             attributes: attributes.expect("there is room"),
             payload: event.payload.0.clone(),
         });
-        deadlines::set(kernel, keyspace, events.last_mut().expect("it was just added"))?;
+        let event = events.last_mut().expect("it was just added");
+        keyspace.check_values(event)?;
+        deadlines::set(kernel, keyspace, event)?;
     }
     Ok(())
 }

@@ -132,6 +132,7 @@ fn checked(
     for mut row in rows {
         row.version.attributes.0 = checked_attributes(keyspace, &row.version.attributes.0)?;
         let mut event = old_event(kernel, keyspace, import, row)?;
+        keyspace.check_values(&event)?;
         super::deadlines::set_by_stamp(kernel, keyspace, &mut event)?;
         if events
             .last()

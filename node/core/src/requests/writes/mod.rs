@@ -397,6 +397,7 @@ fn event(
         attributes: write.attributes.clone(),
         payload: write.payload.clone(),
     };
+    keyspace.check_values(&event)?;
     deadlines::set(kernel, keyspace, &mut event)?;
     Ok(event)
 }

@@ -267,6 +267,11 @@ impl Features {
         6 <= self.format
     }
 
+    /// Keyspaces can have schemas and owners, and every node enforces the schemas.
+    pub const fn has_contracts(self) -> bool {
+        6 <= self.format
+    }
+
     /// Nodes store the answers to changes over HTTP, and so recognize each other's retries.
     pub const fn has_stored_receipts(self) -> bool {
         6 <= self.format

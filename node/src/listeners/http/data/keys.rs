@@ -310,7 +310,18 @@ pub(super) fn texts(rows: impl Iterator<Item = Map<String, Value>>) -> Vec<Strin
 /// Where a list of keys continues, as text: the time if the list has one, the partition, and the last
 /// key in base64url.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct ListCursor(Cursor, Option<Stamp>);
+pub(super) struct ListCursor(Cursor, Option<Stamp>);
+
+impl ListCursor {
+    /// The cursor of a scan of the present.
+    pub(super) fn of(place: Cursor) -> Self {
+        Self(place, None)
+    }
+
+    pub(super) fn into_place(self) -> Cursor {
+        self.0
+    }
+}
 
 impl std::fmt::Display for ListCursor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

@@ -46,6 +46,7 @@ mod queues;
 mod receipts;
 mod ring;
 mod room;
+mod schemas;
 mod stored_receipts;
 mod transaction;
 mod update;
@@ -226,6 +227,7 @@ fn administration() -> Router<Data> {
     Router::new()
         .route("/v1/keyspaces/{keyspace}", keyspace)
         .route("/v1/keyspaces/{keyspace}/indexes/{index}", index)
+        .route("/v1/keyspaces/{keyspace}/schema", get(schemas::show).put(schemas::set))
         .route("/v1/keyspaces/{keyspace}/erase", post(erasing::erase))
         .route("/v1/keyspaces/{keyspace}/protection", protection)
         .route("/v1/keyspaces/{keyspace}/undrop", post(catalog::undrop))
@@ -260,6 +262,8 @@ pub(super) fn routes(data: Data) -> Router {
         .route("/v1/keyspaces/{keyspace}/changes", get(changes::follow))
         .route("/v1/keyspaces/{keyspace}/partitions", get(placement::of_keyspace))
         .route("/v1/keyspaces/{keyspace}/usage", get(keyspaces::usage))
+        .route("/v1/keyspaces/{keyspace}/schema/check", post(schemas::check))
+        .route("/v1/keyspaces/{keyspace}/schema/inferred", get(schemas::infer))
         .route("/v1/keyspaces/{keyspace}/indexes", get(indexes::list))
         .route("/v1/keyspaces/{keyspace}/indexes/{index}/keys", get(indexes::query))
         .route("/v1/keyspaces/{keyspace}/queues", get(queues::list))

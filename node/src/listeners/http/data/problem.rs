@@ -39,6 +39,8 @@ pub(super) struct Problem {
     erased: u32,
     /// The step that has refused a transaction.
     step: Option<Box<StepDetails>>,
+    /// Members that only this kind of problem has.
+    extensions: Option<Box<serde_json::Map<String, serde_json::Value>>>,
 }
 
 /// What a client is told about the step that has refused its transaction.
@@ -56,7 +58,17 @@ impl Problem {
         if DETAIL_SIZE_MAX < detail.len() {
             detail = format!("{}..", &detail[..detail.floor_char_boundary(DETAIL_SIZE_MAX)]);
         }
-        Self { status, code, detail, key: None, newest: None, unknown: None, erased: 0, step: None }
+        Self {
+            status,
+            code,
+            detail,
+            key: None,
+            newest: None,
+            unknown: None,
+            erased: 0,
+            step: None,
+            extensions: None,
+        }
     }
 
     /// A request that will never succeed.
@@ -86,6 +98,12 @@ impl Problem {
     /// With the step that has refused a transaction, and that step's key.
     pub(super) fn in_step(self, step: StepDetails, key: &[u8]) -> Self {
         Self { step: Some(Box::new(step)), key: Some(key.into()), ..self }
+    }
+
+    /// With a further member.
+    pub(super) fn with(mut self, name: &str, value: impl Into<serde_json::Value>) -> Self {
+        self.extensions.get_or_insert_default().insert(name.to_owned(), value.into());
+        self
     }
 
     /// With a more specific code.
@@ -158,6 +176,9 @@ impl Problem {
                 json["found"] = found.clone();
             }
         }
+        for (name, value) in self.extensions.as_deref().into_iter().flatten() {
+            json[name] = value.clone();
+        }
         if let Some(key) = &self.key {
             json["key"] = crate::json::bytes(key);
         }
@@ -195,6 +216,10 @@ impl IntoResponse for Problem {
 impl From<ClientError> for Problem {
     fn from(error: ClientError) -> Self {
         let detail = error.to_string();
+        if let Some(violation) = error.violation() {
+            let problem = Self::new(StatusCode::UNPROCESSABLE_ENTITY, "SchemaViolation", detail);
+            return problem.with("field", violation.field).with("rule", violation.rule);
+        }
         let (status, code) = match &error {
             ClientError::Refused(it) if it.message.as_str() == TRANSACTION_ID_PARTLY_USED => {
                 return Self { detail: TRANSACTION_ID_PARTLY_USED.to_owned(), ..Self::reused() };

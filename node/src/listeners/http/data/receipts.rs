@@ -107,7 +107,10 @@ pub(super) async fn once(
     let key = IdempotencyKey::of(request.headers()).filter(|_| is_change);
     let Some(key) = key else { return Ok(next.run(request).await) };
     let (head, body) = request.into_parts();
-    let body = data.0.room.read(body, BODY_SIZE_MAX).await?;
+    let is_schema = head.uri.path().ends_with("/schema");
+    let size_max =
+        if is_schema { starling_core::schema::SCHEMA_TEXT_SIZE_MAX } else { BODY_SIZE_MAX };
+    let body = data.0.room.read(body, size_max).await?;
     let content = hash(&[head.uri.query().unwrap_or_default().as_bytes(), &body[..]]);
     let who = principal();
     let name = name_of(&data, &who, &head, &key, content);

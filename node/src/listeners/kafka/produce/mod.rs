@@ -16,6 +16,7 @@
 //! - Nothing of a batch is decoded before the producer's right to write is checked.
 
 mod decoded;
+mod invalid;
 mod lane;
 mod records;
 mod setbacks;
@@ -45,10 +46,6 @@ use write::{ProducerWait, Target};
 const WAIT_MS_MAX: u64 = 60_000;
 /// The offset of a batch that is refused.
 const UNKNOWN: i64 = -1;
-
-/// What producers are told with [`Code::InvalidRecord`].
-const INVALID_RECORD: &str = "a record is malformed, lacks a valid key, has a header starling.due in a \
-    topic, or has a header starling.ttl that is not like 30m or forever, or that needs data format 3";
 
 /// Writes records, unless there is a `refusal` for all. Requests may be carried out at the same time.
 /// `None` if the client does not want an answer.
@@ -92,18 +89,21 @@ pub(super) fn produce(
             let partition = request.partition;
             let batch = request.records.as_ref();
             let position = batch.and_then(|batch| Position::of(&topic.name, partition, batch));
+            let schema = keyspace.as_ref().ok().and_then(|keyspace| keyspace.schema().cloned());
+            let checked =
+                schema.and_then(|schema| Some(invalid::Checked { schema, batch: batch?.clone() }));
             let write = write(request, position);
             if let (Some(position), Err(code)) = (position, &write) {
                 kafka.lanes.setbacks.note(position, *code);
             }
-            (partition, write)
+            (partition, write, checked)
         };
         let writes = topic.partitions.into_iter().map(write).collect::<Vec<_>>();
         topics.push((topic.name, writes));
     }
     async move {
         let topics = topics.into_iter().map(|(name, writes)| async {
-            let writes = writes.into_iter().map(|(partition, write)| async move {
+            let writes = writes.into_iter().map(|(partition, write, checked)| async move {
                 let offset = match write {
                     Ok(write) => write.await,
                     Err(code) => Err(code),
@@ -112,7 +112,7 @@ pub(super) fn produce(
                     partition,
                     error: offset.err().unwrap_or_default(),
                     message: (offset == Err(Code::InvalidRecord))
-                        .then(|| INVALID_RECORD.to_owned()),
+                        .then(|| invalid::explain(checked)),
                     offset: offset.unwrap_or(UNKNOWN),
                     appended_ms: -1,
                     log_start: -1,

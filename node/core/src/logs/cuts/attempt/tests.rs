@@ -409,6 +409,7 @@ fn with_conditional_write() -> Attempt {
         grace: Instant(10),
         deadline: Instant(1_000),
         writes: vec![StampedWrite {
+            schema: None,
             write: OrderedWrite::Conditional(event(stamp(8_000)), Expected::Absent),
             has_revisions: false,
             now_ms: 0,

@@ -307,7 +307,8 @@ impl Coordinator {
         self.queued += 1;
         self.may_happen = true;
         self.stage = Stage::Queued;
-        Some(StampedWrite { write: self.write.clone(), has_revisions: self.has_revisions, now_ms })
+        let (write, has_revisions) = (self.write.clone(), self.has_revisions);
+        Some(StampedWrite { write, has_revisions, now_ms, schema: None })
     }
 
     /// Handles the log's verdict on the try with this stamp. Only the latest try counts.
@@ -367,6 +368,7 @@ impl Coordinator {
                 self.finish(Settled::Updated(stamp.0, payload.0));
             }
             ConditionAnswer::Rejected(rejected) => self.finish(Settled::Rejected(rejected)),
+            ConditionAnswer::Unfit(violation) => self.finish(Settled::Unfit(violation)),
             ConditionAnswer::Transacted(answer) => self.finish(Settled::Transacted(answer)),
             ConditionAnswer::Locked => {
                 self.handle_locked(now);

@@ -13,7 +13,7 @@ mod ticks;
 mod waiters;
 
 use starling_clock::{NodeId, Stamp};
-use starling_storage::{Lock, LogId, OrderedWrite, Phase, TransactionWrite};
+use starling_storage::{Lock, LogId, OrderedWrite, Phase, StampedWrite, TransactionWrite};
 use starling_wire::codec::WireStamp;
 use starling_wire::{FirstAnswer, REQUEST_ID_REUSED, Response, Variation};
 
@@ -297,7 +297,9 @@ fn queue(
         && let Some(stamped) =
             machine.handle_stamped(context.kernel.time.ttl_ms(context.kernel.now))
     {
-        cuts.queue(context.kernel, context.id, stamped);
+        let keyspace = context.kernel.keyspaces.get_id(stamped.write.log().keyspace);
+        let schema = keyspace.and_then(|keyspace| keyspace.schema().cloned());
+        cuts.queue(context.kernel, context.id, StampedWrite { schema, ..stamped });
     }
     Ok(())
 }
@@ -329,6 +331,7 @@ fn answer_to_peer(features: Features, write: &OrderedWrite, settled: Settled) ->
             ConditionAnswer::Updated { stamp: stamp.into(), payload: payload.into() }
         }
         Settled::Rejected(rejected) => ConditionAnswer::Rejected(rejected),
+        Settled::Unfit(violation) => ConditionAnswer::Unfit(violation),
         Settled::Transacted(TransactionAnswer::RefusedFor { place, reason, .. })
             if !features.has_found_values() =>
         {
@@ -377,6 +380,7 @@ impl OrderedWork {
                     | Settled::Reused
                     | Settled::Updated(..)
                     | Settled::Rejected(_)
+                    | Settled::Unfit(_)
                     | Settled::Transacted(_) => None,
                 });
                 writes.appended.push_back((piece, placed));
@@ -403,6 +407,7 @@ impl OrderedWork {
                 Ok(FirstAnswer::Updated { stamp: stamp.into() }.with(variation))
             }
             (Settled::Rejected(rejected), _) => Ok(Response::Rejected(rejected)),
+            (Settled::Unfit(violation), _) => Err(Refusal::Unfit(violation)),
             (Settled::Written { stamp, variation, .. }, _) => {
                 let acks = u8::try_from(self.machine.acks).expect("a key has at most 16 homes");
                 let stamp = stamp.into();

@@ -1,0 +1,111 @@
+//! What a regular expression in a schema may use, and what matching it costs.
+//!
+//! Most patterns run in linear time. Those with lookarounds, which Zod and Pydantic write, need some
+//! backtracking, and get a small fixed amount of it. Backreferences are refused.
+
+use fancy_regex::{Assertion, Expr};
+use jsonschema::{FancyRegex, PatternOptions};
+
+/// How often one match may backtrack.
+const BACKTRACKS_MAX: usize = 1000;
+/// The most bytes of one compiled pattern, and of its cache.
+const COMPILED_SIZE_MAX: usize = 256 << 10;
+/// The least cost of a match that may backtrack, in steps.
+const BACKTRACKING_STEPS: u64 = 256;
+
+pub(crate) fn options() -> PatternOptions<FancyRegex> {
+    PatternOptions::fancy_regex()
+        .backtrack_limit(BACKTRACKS_MAX)
+        .size_limit(COMPILED_SIZE_MAX)
+        .dfa_size_limit(COMPILED_SIZE_MAX)
+}
+
+/// The cost of matching a pattern, in the steps of [`crate::work`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PatternCost {
+    /// How many characters of the pattern may be compared with one byte of the text.
+    width: u64,
+    may_backtrack: bool,
+}
+
+impl PatternCost {
+    pub(crate) fn of(pattern: &str) -> Result<Self, String> {
+        let shown = &pattern[..pattern.floor_char_boundary(100)];
+        let tree = Expr::parse_tree(pattern)
+            .map_err(|error| format!("the pattern {shown:?} is invalid: {error}"))?;
+        let mut scan = Scan { is_ambiguous: !is_anchored(&tree.expr), may_backtrack: false };
+        let width = scan.width(&tree.expr).ok_or_else(|| {
+            format!("the pattern {shown:?} needs unbounded backtracking, as backreferences do")
+        })?;
+        Ok(Self { width: width.max(1), may_backtrack: scan.may_backtrack })
+    }
+
+    /// The steps for a text of this many bytes.
+    pub(crate) fn steps(self, size: usize) -> u64 {
+        let comparisons = self.width.saturating_mul(size as u64);
+        if self.may_backtrack {
+            // Each byte may begin a lookaround that reads the rest of the text.
+            let rereads = (size as u64).saturating_pow(2) / 4;
+            BACKTRACKING_STEPS.saturating_add(comparisons / 4).saturating_add(rereads)
+        } else {
+            4 + comparisons / 4
+        }
+    }
+}
+
+fn is_anchored(expr: &Expr) -> bool {
+    match expr {
+        Expr::Assertion(assertion) => *assertion == Assertion::StartText,
+        Expr::Concat(parts) => parts.first().is_some_and(is_anchored),
+        Expr::Alt(choices) => choices.iter().all(is_anchored),
+        Expr::Group(inner) => is_anchored(inner),
+        _ => false,
+    }
+}
+
+/// A pass over a pattern from left to right.
+struct Scan {
+    /// Whether the pattern so far matches texts of different lengths. Until it does, each byte of the
+    /// text meets only a fixed place in the pattern, which is as good as free.
+    is_ambiguous: bool,
+    may_backtrack: bool,
+}
+
+impl Scan {
+    /// The number of characters that follow the first ambiguity, with repetitions written out. `None`
+    /// if the expression is not allowed.
+    fn width(&mut self, expr: &Expr) -> Option<u64> {
+        match expr {
+            Expr::Empty | Expr::Assertion(_) => Some(0),
+            Expr::Any { .. } | Expr::Literal { .. } | Expr::Delegate { .. } => {
+                Some(self.is_ambiguous.into())
+            }
+            Expr::Concat(parts) | Expr::Alt(parts) => parts
+                .iter()
+                .try_fold(0_u64, |sum, part| Some(sum.saturating_add(self.width(part)?))),
+            Expr::Group(inner) => self.width(inner),
+            Expr::LookAround(inner, _) => {
+                self.may_backtrack = true;
+                self.width(inner)
+            }
+            &Expr::Repeat { ref child, lo, hi, .. } => {
+                // A first repetition of one character, as in `^.{1,500}$`, is at one place at a time.
+                let is_first = !self.is_ambiguous
+                    && matches!(
+                        **child,
+                        Expr::Any { .. } | Expr::Literal { .. } | Expr::Delegate { .. }
+                    );
+                self.is_ambiguous |= lo != hi;
+                let copies = if is_first {
+                    1
+                } else if hi == usize::MAX {
+                    lo.max(1)
+                } else {
+                    hi
+                };
+                Some(self.width(child)?.saturating_mul(copies as u64))
+            }
+            _ => None,
+        }
+    }
+}
