@@ -28,7 +28,7 @@ use ring::hmac;
 use starling_clock::NodeId;
 use starling_core::Instant;
 use starling_core::keyspaces::is_internal;
-use starling_wire::{ErrorCode, GroupRequest, Request, RingRequest, UsersStatus, WireError};
+use starling_wire::{ErrorCode, Request, RingRequest, UsersStatus, WireError};
 use subtle::ConstantTimeEq;
 use tokio::sync::watch;
 
@@ -41,7 +41,6 @@ pub use token::TokenDigest;
 pub use user::{GROUP_PREFIX, Right, User};
 
 use crate::config::AccessConfig;
-use crate::envelopes::keyspace_of;
 
 /// The keyspace of all users: by name, as JSON.
 pub const USERS: &str = "_users";
@@ -183,12 +182,6 @@ impl Access {
     /// # Errors
     /// Why not.
     pub(crate) fn check(&self, who: &Principal, request: &Request) -> Result<(), WireError> {
-        if let Request::Group { request: GroupRequest::Commit { offsets, .. }, .. } = request {
-            for offset in offsets.iter() {
-                let topic = &offset.keyspace;
-                self.check_need(who, Need::In(Right::Read, keyspace_of(topic).unwrap_or(topic)))?;
-            }
-        }
         if let Request::Update { keyspace, .. } = request {
             // Its answer has the value.
             self.check_need(who, Need::In(Right::Read, keyspace))?;
@@ -417,7 +410,7 @@ impl Access {
 #[cfg(test)]
 mod tests {
     use starling_core::keyspaces::Logins;
-    use starling_wire::{KeyspaceSettings, QueueRequest, RingEdit};
+    use starling_wire::{GroupRequest, KeyspaceSettings, QueueRequest, RingEdit};
 
     use super::*;
     use crate::config::Names;

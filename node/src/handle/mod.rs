@@ -61,6 +61,7 @@ pub(crate) use time::PublishedTime;
 
 use crate::access::{Access, Need, Principal, Right};
 use crate::audit::Origin;
+use crate::envelopes::rights_from;
 use crate::io::process;
 use crate::io::time::Clock;
 use crate::memory::{MemoryGauge, MemoryPlan};
@@ -285,6 +286,15 @@ impl Handle {
     /// The refusal to send to the client.
     pub(crate) fn authorize(&self, who: &Principal, request: &Request) -> Result<(), WireError> {
         self.check_member(who, Need::of(request))?;
+        if let Request::Group { request: GroupRequest::Commit { offsets, .. }, .. } = request {
+            // Which keyspace a topic shows depends on the keyspaces, which `Access` does not know.
+            let snapshot = self.snapshot();
+            let exists = |name: &str| snapshot.keyspaces.get(name).is_some();
+            for offset in offsets.iter() {
+                let keyspace = rights_from(&offset.keyspace, exists);
+                self.access().check_need(who, Need::In(Right::Read, keyspace))?;
+            }
+        }
         self.access().check(who, request)
     }
 

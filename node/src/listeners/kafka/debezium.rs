@@ -4,7 +4,7 @@
 //! The envelopes are those of its JSON converter without schemas. A value that is a JSON object is
 //! a row as it stands, any other has a row with the field `value`. The source is
 //! <https://debezium.io/documentation/reference/stable/connectors/postgresql.html>, "Data change
-//! events".
+//! events". `<keyspace>.typed` has the same envelopes, but with the keys and rows of a [`Table`].
 //!
 //! Invariants:
 //!
@@ -19,8 +19,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::Serialize;
-use serde_json::Value;
 use serde_json::value::RawValue;
+use serde_json::{Map, Value};
 use starling_clock::Stamp;
 use starling_core::Keyspace;
 use starling_core::executor::{Predecessor, Successor};
@@ -30,6 +30,7 @@ use starling_wire::{Action, Annotation, LogEvent, Role, Version};
 use super::Kafka;
 use super::encode::Encoded;
 use super::messages::Code;
+use super::typed::Table;
 use crate::io::time::wall_ms;
 use crate::json;
 
@@ -83,13 +84,20 @@ impl RowState {
         }
     }
 
-    fn row<'a>(&'a self, key: &'a Value) -> Option<Row<'a>> {
+    fn content(&self) -> Option<Content<'_>> {
         match self {
-            Self::Value(payload) => Some(Row::of(payload)),
-            Self::ValueGone => Some(Row::OnlyKey(Key { key })),
+            Self::Value(payload) => Some(Content::Value(payload)),
+            Self::ValueGone => Some(Content::OnlyKey),
             Self::Unwritten | Self::Deleted | Self::Unknown => None,
         }
     }
+}
+
+/// What a row is made from.
+#[derive(Clone, Copy)]
+enum Content<'a> {
+    Value(&'a [u8]),
+    OnlyKey,
 }
 
 #[derive(Serialize)]
@@ -103,6 +111,7 @@ enum Row<'a> {
     Object(&'a RawValue),
     Other { value: Value },
     OnlyKey(Key<'a>),
+    Typed(Map<String, Value>),
 }
 
 impl<'a> Row<'a> {
@@ -149,43 +158,66 @@ struct Envelope<'a> {
     transaction: Option<()>,
 }
 
-/// The records for events in a partition of a keyspace; `None` for an event that changes no row.
-/// Only the first events are answered if the versions that they have replaced are large.
-///
-/// # Errors
-/// Earlier versions of the keys cannot be read now.
-pub(super) async fn encode(
-    kafka: &Kafka,
-    keyspace: &Keyspace,
+/// Events in a partition of a keyspace, with what their keys had before.
+pub(super) struct Changes<'a> {
+    cluster: String,
+    keyspace: &'a Keyspace,
     partition: u32,
-    events: &[LogEvent],
-) -> Result<Vec<Option<Encoded>>, Code> {
-    let (cluster, ring) = {
-        let snapshot = kafka.handle.snapshot();
-        (snapshot.cluster.clone(), snapshot.partitions)
-    };
-    let ring_partition = keyspace.partitioning(ring).ring_partition(partition);
-    let before = states_before(kafka, keyspace, ring_partition, events).await?;
-    let records = events.iter().zip(&before).map(|(event, before)| {
+    events: &'a [LogEvent],
+    /// Only for the first events if the versions that they have replaced are large.
+    before: Vec<RowState>,
+}
+
+impl<'a> Changes<'a> {
+    /// Looks up what the events have replaced.
+    ///
+    /// # Errors
+    /// Earlier versions of the keys cannot be read now.
+    pub(super) async fn read(
+        kafka: &Kafka,
+        keyspace: &'a Keyspace,
+        partition: u32,
+        events: &'a [LogEvent],
+    ) -> Result<Self, Code> {
+        let (cluster, ring) = {
+            let snapshot = kafka.handle.snapshot();
+            (snapshot.cluster.clone(), snapshot.partitions)
+        };
+        let ring_partition = keyspace.partitioning(ring).ring_partition(partition);
+        let before = states_before(kafka, keyspace, ring_partition, events).await?;
+        Ok(Self { cluster, keyspace, partition, events, before })
+    }
+
+    /// The records for the first events, with schemas if there is a `table`; `None` for an event that
+    /// changes no row. Each is made only when it is asked for.
+    pub(super) fn records(
+        &self,
+        table: Option<&Table<'_>>,
+    ) -> impl Iterator<Item = Option<Encoded>> {
+        self.events.iter().zip(&self.before).map(move |(event, before)| {
+            let after = RowState::of_version(&event.version);
+            record(&event.key, before, &after, self.source(event, before), table)
+        })
+    }
+
+    fn source(&self, event: &LogEvent, before: &RowState) -> Source<'_> {
         let LogEvent { offset, version, .. } = event;
-        let source = Source {
+        Source {
             version: env!("CARGO_PKG_VERSION"),
             connector: "starling",
-            name: &cluster,
+            name: &self.cluster,
             ts_ms: version.stamp.0.time.physical_ms(),
             snapshot: if is_republished(version, before) { "true" } else { "false" },
-            db: &cluster,
-            table: &keyspace.settings.name,
-            partition,
+            db: &self.cluster,
+            table: &self.keyspace.settings.name,
+            partition: self.partition,
             offset: *offset,
             stamp: version.stamp.0.to_string(),
             expired: Annotation::of(&version.attributes).role.is_expiry(),
             erased: version.action != Action::Put
                 && Attributes::decode(&version.attributes).is_ok_and(|it| it.is_erased()),
-        };
-        record(&json::bytes(&event.key), before, &RowState::of_version(version), source)
-    });
-    Ok(records.collect())
+        }
+    }
 }
 
 /// Whether an event only publishes its key's value again. The header alone does not prove that,
@@ -203,18 +235,25 @@ fn is_republished(version: &Version, before: &RowState) -> bool {
 }
 
 /// The record for the change of a key's row, if a consumer has to know of it.
-fn record(key: &Value, before: &RowState, after: &RowState, source: Source<'_>) -> Option<Encoded> {
-    let json = |value: Result<Vec<u8>, _>| Bytes::from(value.expect("it can be encoded"));
-    let encoded_key = Some(json(serde_json::to_vec(&Key { key })));
-    let (op, before, after) = match (before.row(key), after.row(key)) {
+fn record(
+    key: &[u8],
+    before: &RowState,
+    after: &RowState,
+    source: Source<'_>,
+    table: Option<&Table<'_>>,
+) -> Option<Encoded> {
+    let json_key = json::bytes(key);
+    let encoded_key = match table {
+        Some(table) => Some(table.key(key)),
+        None => Some(to_json(&Key { key: &json_key })),
+    };
+    let (op, before, after) = match (before.content(), after.content()) {
         (_, Some(after)) if source.snapshot == "true" => ("r", None, Some(after)),
         (None, Some(after)) => ("c", None, Some(after)),
         (Some(before), Some(after)) => ("u", Some(before), Some(after)),
         (Some(before), None) => ("d", Some(before), None),
         // In doubt, no sink may be left with a row that was deleted.
-        (None, None) if *before == RowState::Unknown => {
-            ("d", Some(Row::OnlyKey(Key { key })), None)
-        }
+        (None, None) if *before == RowState::Unknown => ("d", Some(Content::OnlyKey), None),
         // A consumer may have kept a copy of the deleted row. A tombstone tells it of the erasure,
         // and is no change to those who count rows.
         (None, None) if *before == RowState::Deleted && source.erased => {
@@ -222,8 +261,21 @@ fn record(key: &Value, before: &RowState, after: &RowState, source: Source<'_>) 
         }
         (None, None) => return None,
     };
+    let [before, after] = [before, after].map(|content| {
+        Some(match (content?, table) {
+            (Content::Value(payload), None) => Row::of(payload),
+            (Content::OnlyKey, None) => Row::OnlyKey(Key { key: &json_key }),
+            (Content::Value(payload), Some(table)) => Row::Typed(table.row(key, Some(payload))),
+            (Content::OnlyKey, Some(table)) => Row::Typed(table.row(key, None)),
+        })
+    });
     let envelope = Envelope { before, after, op, ts_ms: source.ts_ms, source, transaction: None };
-    Some(Encoded { key: encoded_key, value: Some(json(serde_json::to_vec(&envelope))) })
+    let value = table.map_or_else(|| to_json(&envelope), |table| table.value(&envelope));
+    Some(Encoded { key: encoded_key, value: Some(value) })
+}
+
+fn to_json(value: &impl Serialize) -> Bytes {
+    serde_json::to_vec(value).expect("it can be encoded").into()
 }
 
 /// The state of its key before each of the first events.
@@ -305,7 +357,7 @@ mod tests {
                 expired: false,
                 erased: false,
             };
-            let envelope = record(&"k".into(), &before, &after, source)?.value?;
+            let envelope = record(b"k", &before, &after, source, None)?.value?;
             Some(serde_json::from_slice::<Value>(&envelope).unwrap()["op"].take())
         };
         assert_eq!(op(RowState::Unknown, RowState::Deleted), Some("d".into()));

@@ -40,6 +40,12 @@ pub(super) struct Encoded {
     pub(super) value: Option<Bytes>,
 }
 
+impl Encoded {
+    pub(super) fn size(&self) -> usize {
+        self.key.iter().chain(&self.value).map(Bytes::len).sum()
+    }
+}
+
 /// What it takes to encode an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Work {

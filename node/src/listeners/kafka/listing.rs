@@ -3,6 +3,8 @@
 //! By default it sees none, or a consumer of `.*` would get every event twice. It sees those that
 //! their keyspace's setting lists. For a minute it also sees those that it has tried to create: such a
 //! client looks for the topic in the list next, perhaps at another node.
+//!
+//! Envelopes with schemas are never listed: who has set that setting expects one more topic, not two.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -16,7 +16,8 @@
 //! logs, times, log_dirs       looking into logs: for records by their times, and for sizes
 //! rights                      users and their rights as ACLs and SCRAM credentials
 //! debezium                    the same in envelopes
-//! listing                     which of those are listed
+//! typed                       envelopes with schemas, for Kafka Connect
+//! listing                     which envelopes are listed
 //! groups                      consumer groups, which the core coordinates
 //! produce                     records into the logs, each once and in order
 //! ```
@@ -58,6 +59,7 @@ mod stamp_text;
 mod times;
 mod topic_ids;
 mod topics;
+mod typed;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -190,7 +192,18 @@ impl Kafka {
 
     /// The keyspace that a topic shows in envelopes; `None` for other topics.
     fn table_of<'a>(&self, topic: &'a str) -> Option<&'a str> {
-        envelopes::keyspace_of(topic).filter(|_| self.keyspace(topic).is_err())
+        let untyped = topic.strip_suffix(envelopes::SUFFIX);
+        untyped.filter(|_| self.keyspace(topic).is_err()).or_else(|| self.typed_table_of(topic))
+    }
+
+    /// The keyspace that a topic shows in envelopes with schemas. Their suffix is not reserved, so
+    /// the name is an ordinary one unless this client can read such envelopes under it.
+    fn typed_table_of<'a>(&self, topic: &'a str) -> Option<&'a str> {
+        let table = topic.strip_suffix(envelopes::TYPED_SUFFIX)?;
+        let has_envelopes = matches!(self.keyspace(topic), Err(Code::UnknownTopicOrPartition))
+            && self.keyspace(table).is_ok_and(|it| it.settings.kind.has_key_index())
+            && self.check(Right::Read, table).is_ok();
+        has_envelopes.then_some(table)
     }
 
     /// The id of the keyspace that a topic shows, if there is one.

@@ -12,9 +12,10 @@ use super::messages::{Code, ProduceByIdResponse, ProduceRequest, ProduceResponse
 use super::protocol::{Malformed, Reader, Wire, Writer};
 use crate::envelopes;
 
-/// The first half of the id of a keyspace's own topic, and of the one with its envelopes.
+/// The first half of the id of a keyspace's own topic, and of those with its envelopes.
 const OWN: i64 = i64::from_be_bytes(*b"starling");
 const ENVELOPES: i64 = i64::from_be_bytes(*b"debezium");
+const TYPED: i64 = i64::from_be_bytes(*b"typedrow");
 /// The first version of producers' requests that has ids.
 pub(super) const PRODUCE_BY_ID: i16 = 13;
 
@@ -46,7 +47,11 @@ impl Wire for TopicId {
 impl Kafka {
     /// The id of a topic; none if there is no such topic.
     pub(super) fn topic_id(&self, topic: &str) -> TopicId {
-        let form = if self.table_of(topic).is_some() { ENVELOPES } else { OWN };
+        let form = match self.table_of(topic) {
+            Some(_) if topic.ends_with(envelopes::TYPED_SUFFIX) => TYPED,
+            Some(_) => ENVELOPES,
+            None => OWN,
+        };
         self.id_of(topic).map_or_default(|keyspace| TopicId { form, keyspace })
     }
 
@@ -60,7 +65,11 @@ impl Kafka {
             let is_known = snapshot.knows_all_keyspaces;
             return Err(if is_known { Code::UnknownTopicId } else { Code::NotLeaderOrFollower });
         };
-        let suffix = if id.form == ENVELOPES { envelopes::SUFFIX } else { "" };
+        let suffix = match id.form {
+            ENVELOPES => envelopes::SUFFIX,
+            TYPED => envelopes::TYPED_SUFFIX,
+            _ => "",
+        };
         let name = format!("{}{suffix}", keyspace.settings.name.0);
         if self.topic_id(&name) == id { Ok(name) } else { Err(Code::UnknownTopicId) }
     }

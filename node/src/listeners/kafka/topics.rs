@@ -129,7 +129,7 @@ pub(super) async fn create_used(kafka: &Kafka, request: &MetadataRequest, versio
     let names = request.topics.iter().flatten().filter_map(|topic| topic.name.as_deref());
     let is_missing = |name: &&str| {
         // The cluster creates its own keyspaces, and envelopes come with theirs.
-        let is_special = is_internal(name) || envelopes::keyspace_of(name).is_some();
+        let is_special = is_internal(name) || is_for_envelopes(kafka, name);
         !is_special
             && matches!(kafka.keyspace(name), Err(Code::UnknownTopicOrPartition))
             && check_name(name).is_ok()
@@ -164,6 +164,13 @@ pub(super) async fn create_used(kafka: &Kafka, request: &MetadataRequest, versio
     let topics = topics.into_values().collect();
     // A topic that could not be created is unknown, which the client is told next.
     create(kafka, CreateTopicsRequest { topics, ..CreateTopicsRequest::default() }).await;
+}
+
+/// Whether a client that asks about a missing topic means envelopes. Beside a keyspace that never had
+/// a schema, a name that ends with `.typed` is more likely a topic that a program expects to get.
+fn is_for_envelopes(kafka: &Kafka, topic: &str) -> bool {
+    let table = topic.strip_suffix(envelopes::TYPED_SUFFIX).and_then(|it| kafka.keyspace(it).ok());
+    topic.ends_with(envelopes::SUFFIX) || table.is_some_and(|table| table.schema_version() > 0)
 }
 
 fn created_topic(kafka: &Kafka, NewTopic { spec, own }: &NewTopic) -> CreatedTopic {
@@ -210,7 +217,10 @@ fn shape(kafka: &Kafka, topic: &CreateTopic) -> Result<KeyspaceSpec, Outcome> {
 /// What a topic would be, if it were created beside `count` others.
 fn check(kafka: &Kafka, topic: CreateTopic, count: usize) -> Result<NewTopic, Outcome> {
     let refusal = |refusal: Refusal| refused(&refusal.into());
-    if let Some(table) = kafka.table_of(&topic.name) {
+    // The suffix of envelopes with schemas is not reserved: a new topic takes their place.
+    if let Some(table) = kafka.table_of(&topic.name)
+        && topic.name.ends_with(envelopes::SUFFIX)
+    {
         return Err(refuse_envelopes(kafka, &topic.name, table));
     }
     kafka.check_admin("create keyspace", &topic.name).map_err(|error| refused(&error))?;

@@ -21,7 +21,7 @@ pub(super) fn request(
 }
 
 /// The size of the answer to a request for one topic, and the batches of each partition.
-async fn fetch(broker: &mut Broker, request: &Value) -> (usize, Vec<Bytes>) {
+pub(super) async fn fetch(broker: &mut Broker, request: &Value) -> (usize, Vec<Bytes>) {
     broker.send("Fetch", 4, request).await;
     let mut answer = Bytes::from(broker.take_frame().await.unwrap());
     let size = answer.len();

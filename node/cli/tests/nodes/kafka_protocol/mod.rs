@@ -14,10 +14,12 @@ mod memory;
 mod records;
 mod retention;
 mod rights;
+mod schemas;
 mod settings;
 mod sinks;
 mod tools;
 mod topics;
+mod typed;
 
 use std::net::SocketAddr;
 use std::time::Duration;

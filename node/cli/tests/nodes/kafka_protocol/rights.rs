@@ -78,6 +78,22 @@ async fn a_user_has_only_the_groups_and_topics_that_it_was_granted() {
     assert_eq!(each(&dirs["Results"][0]["Topics"], "Name"), json!(["t"]));
 }
 
+#[tokio::test]
+async fn typed_envelopes_need_the_right_to_their_keyspace_unless_one_has_their_name() {
+    let (_rig, mut eve, mut ann) = start().await;
+    let partitions = json!([{ "PartitionIndex": 0, "CommittedOffset": 0 }]);
+    let topics =
+        ["t.typed", "default.typed"].map(|it| json!({ "Name": it, "Partitions": partitions }));
+    let request = json!({ "GroupId": "billing", "Topics": topics });
+    let mut codes = async || {
+        let answer = ann.ask("OffsetCommit", 8, request.clone()).await;
+        [0, 1].map(|at| answer["Topics"][at]["Partitions"][0]["ErrorCode"].clone())
+    };
+    assert_eq!(codes().await, [0, 29]);
+    super::topics::create(&mut eve, "t.typed", 1, &[]).await;
+    assert_eq!(codes().await, [29, 29]);
+}
+
 /// The ACLs that match a filter: kind, name and pattern of the resource, principal and operation.
 async fn acls(broker: &mut Broker, filter: Value) -> Result<Value, Value> {
     let mut request = json!({

@@ -18,7 +18,7 @@ async fn create(broker: &mut Broker, name: &str, partitions: i32) {
 }
 
 /// The batches of a partition from an offset on, with all writes that were acknowledged.
-async fn fetch_all(broker: &mut Broker, name: &str, partition: u32, from: u64) -> Bytes {
+pub(super) async fn fetch_all(broker: &mut Broker, name: &str, partition: u32, from: u64) -> Bytes {
     let end =
         json!({ "Name": name, "Partitions": [{ "PartitionIndex": partition, "Timestamp": -1 }] });
     let told = broker.ask("ListOffsets", 1, json!({ "Topics": [end] })).await;

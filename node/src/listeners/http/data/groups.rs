@@ -16,7 +16,7 @@ use super::Data;
 use super::parameters::{Parameters, segment};
 use super::problem::Problem;
 use crate::access::{Need, Right};
-use crate::envelopes::keyspace_of;
+use crate::envelopes::rights_from;
 use crate::groups::{self, Description, Place, state_name};
 use crate::listeners::http::lag;
 
@@ -52,7 +52,8 @@ pub(super) async fn list(State(data): State<Data>, query: Parameters) -> Result<
     }
     let mut lags = BTreeMap::<String, Vec<Value>>::new();
     for ((group, topic), lag) in lag::measure(&data, &offsets, &assigned).await {
-        if data.may_read(keyspace_of(&topic).unwrap_or(&topic)) {
+        let exists = |name: &str| data.handle().snapshot().keyspaces.get(name).is_some();
+        if data.may_read(rights_from(&topic, exists)) {
             lags.entry(group).or_default().push(json!({ "keyspace": topic, "lag": lag }));
         }
     }

@@ -112,14 +112,15 @@ async fn answer(
     mut budget: Budget<'_>,
 ) -> (FetchResponse, Option<Share>) {
     let work = topics.iter().filter_map(Topic::work).max();
-    let has_envelopes = |it: &Topic| kafka.table_of(&it.name).is_some() && it.work().is_some();
+    let has_envelopes = |it: &Topic| it.has_envelopes() && it.work().is_some();
     let _envelopes = if topics.iter().any(has_envelopes) {
         Some(kafka.memory.envelopes.take(1).await)
     } else {
         None
     };
+    let mut room = budget.size_max;
     for topic in &mut topics {
-        topic.wrap(kafka).await;
+        topic.wrap(kafka, &mut room).await;
     }
     // Encoded records may be much larger than the events that were read.
     budget.reserve();

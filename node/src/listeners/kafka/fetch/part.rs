@@ -57,9 +57,9 @@ impl Part {
         self.error == Code::None && self.from < self.offsets.end
     }
 
-    /// Adds the events of a batch. `room` is roughly how many more bytes fit into the answer, and
-    /// is reduced accordingly.
-    pub(super) fn take(&mut self, batch: &LogBatch, room: &mut usize) {
+    /// Adds the events of a batch, each of which grows by `overhead` bytes as a record. `room` is
+    /// roughly how many more bytes fit into the answer, and is reduced accordingly.
+    pub(super) fn take(&mut self, batch: &LogBatch, overhead: usize, room: &mut usize) {
         self.end = Some(batch.end);
         for event in batch.events.iter() {
             self.is_full |= *room == 0;
@@ -68,7 +68,7 @@ impl Part {
             }
             self.next = offset_after(event);
             self.visible = self.next;
-            let size = record_size(event);
+            let size = record_size(event) + overhead;
             self.size += size;
             *room = room.saturating_sub(size);
             self.events.push(event.clone());

@@ -1,14 +1,40 @@
 //! [`Topic`]: the partitions of one topic that a fetch reads.
 
+use starling_core::Keyspace;
 use starling_event::{KeyspaceId, LogId, Partitioning};
 use starling_wire::{LogFrom, LogItem, LogRequest};
 
 use super::part::Part;
+use crate::envelopes::TYPED_SUFFIX;
 use crate::handle::{Subscription, Wanted};
-use crate::listeners::kafka::encode::{Form, Format, Work};
+use crate::listeners::kafka::debezium::Changes;
+use crate::listeners::kafka::encode::{Encoded, Form, Format, Work};
 use crate::listeners::kafka::messages::{Code, FetchTopic};
 use crate::listeners::kafka::topic_ids::TopicId;
-use crate::listeners::kafka::{Kafka, code_of, debezium, logs};
+use crate::listeners::kafka::typed::{self, Table};
+use crate::listeners::kafka::{Kafka, code_of, logs};
+
+/// What a topic shows of its keyspace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum View {
+    Events,
+    Envelopes,
+    /// Envelopes with schemas, which make each record about `overhead` bytes larger.
+    Typed {
+        overhead: usize,
+    },
+}
+
+impl View {
+    /// The view of a topic that shows this keyspace.
+    fn of(topic: &str, keyspace: &Keyspace) -> Self {
+        match topic.strip_prefix(keyspace.settings.name.as_str()) {
+            Some("") | None => Self::Events,
+            Some(TYPED_SUFFIX) => Self::Typed { overhead: typed::overhead(keyspace.schema()) },
+            Some(_) => Self::Envelopes,
+        }
+    }
+}
 
 /// A topic that is being read.
 pub(super) struct Topic {
@@ -20,6 +46,7 @@ pub(super) struct Topic {
     partitioning: Option<Partitioning>,
     /// Whether producers' batches are read as they are stored.
     is_stored: bool,
+    view: View,
     pub(super) form: Form,
     pub(super) parts: Vec<Part>,
     pub(super) subscription: Option<Subscription>,
@@ -31,6 +58,7 @@ impl Topic {
         let mut keyspace = 0;
         let mut partitioning = None;
         let mut is_stored = false;
+        let mut view = View::Events;
         let name = kafka.topic_name(&topic.name, topic.id);
         let found = name.as_ref().map_err(|code| *code).and_then(|it| kafka.readable(it));
         let name = name.unwrap_or_default();
@@ -42,7 +70,8 @@ impl Topic {
                     form.format = Format::Original;
                 }
                 partitioning = Some(found.partitioning(kafka.handle.snapshot().partitions));
-                is_stored = found.is_topic() && kafka.table_of(&name).is_none();
+                view = View::of(&name, &found);
+                is_stored = found.is_topic() && view == View::Events;
                 if kafka.known.ids.borrow().get(&name).is_some_and(|before| *before != keyspace) {
                     let ahead = parts.iter_mut().filter(|part| part.from > 0);
                     ahead.for_each(|part| part.error = Code::OffsetOutOfRange);
@@ -59,6 +88,7 @@ impl Topic {
             keyspace,
             partitioning,
             is_stored,
+            view,
             form,
             parts,
             subscription: None,
@@ -99,11 +129,12 @@ impl Topic {
     }
 
     pub(super) fn take(&mut self, item: &LogItem, room: &mut usize) {
+        let overhead = if let View::Typed { overhead } = self.view { overhead } else { 0 };
         match item {
             LogItem::Batches(batches) => {
                 for batch in batches.iter() {
                     if let Some(part) = self.part(batch.partition) {
-                        part.take(batch, room);
+                        part.take(batch, overhead, room);
                     }
                 }
             }
@@ -128,16 +159,32 @@ impl Topic {
         }
     }
 
-    /// Wraps the events in Debezium envelopes, if the topic is served in that form.
-    pub(super) async fn wrap(&mut self, kafka: &Kafka) {
-        let Some(table) = kafka.table_of(&self.name) else { return };
-        let keyspace = kafka.keyspace(table).ok().filter(|it| it.id.0 == self.keyspace);
+    pub(super) fn has_envelopes(&self) -> bool {
+        self.view != View::Events
+    }
+
+    /// Wraps the events in Debezium envelopes, if the topic is served in that form. Those with
+    /// schemas take from `room`, in bytes, and no more are made once that is used up.
+    pub(super) async fn wrap(&mut self, kafka: &Kafka, room: &mut usize) {
+        if !self.has_envelopes() || self.parts.iter().all(|part| part.events.is_empty()) {
+            return;
+        }
+        // It may have another schema by now than when the fetch began to wait.
+        let keyspace = kafka.handle.snapshot().keyspaces.get_id(KeyspaceId(self.keyspace)).cloned();
+        let table = keyspace
+            .as_ref()
+            .filter(|_| self.view != View::Envelopes)
+            .map(|it| Table::new(&it.settings.name, it.schema(), it.schema_version()));
         for part in self.parts.iter_mut().filter(|part| !part.events.is_empty()) {
             let partition = part.partition.cast_unsigned();
-            let records = match &keyspace {
-                Some(keyspace) => debezium::encode(kafka, keyspace, partition, &part.events).await,
+            let changes = match &keyspace {
+                Some(keyspace) => Changes::read(kafka, keyspace, partition, &part.events).await,
                 None => Err(Code::UnknownTopicOrPartition),
             };
+            let records = changes.map(|changes| match &table {
+                Some(table) => within(changes.records(Some(table)), part.bytes_max, room),
+                None => changes.records(None).collect(),
+            });
             match records {
                 Ok(records) => part.replace(records),
                 Err(code) => {
@@ -152,4 +199,22 @@ impl Topic {
     pub(super) fn work(&self) -> Option<Work> {
         self.parts.iter().flat_map(|part| &part.events).map(|event| self.form.work(event)).max()
     }
+}
+
+/// Makes the records of a partition until they exceed its `bytes_max` or use up the answer's `room`.
+fn within(
+    mut records: impl Iterator<Item = Option<Encoded>>,
+    bytes_max: usize,
+    room: &mut usize,
+) -> Vec<Option<Encoded>> {
+    let (mut made, mut size) = (Vec::new(), 0);
+    while size <= bytes_max
+        && size < *room
+        && let Some(record) = records.next()
+    {
+        size += record.as_ref().map_or(0, Encoded::size);
+        made.push(record);
+    }
+    *room = room.saturating_sub(size);
+    made
 }
