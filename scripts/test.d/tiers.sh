@@ -19,7 +19,7 @@ tools_of() {
     clients) echo curl kcat git python3 python3-venv node npm go javac mvn chromium playwright openapi-tools minio kafka-clients ;;
     quick) echo rustfmt clippy git ;;
     soak)
-      echo curl jq kcat faketime git git-history python3 python3-venv node npm go javac mvn make c++
+      echo curl jq kcat faketime git git-history python3 python3-venv node npm go javac mvn make c++ postgresql
       echo python-linters typescript-linters chromium clippy nightly cargo-fuzz cargo-semver-checks ;;
   esac
 }
