@@ -14,7 +14,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::output::Out;
 use super::{
     Failure, append, certificates, changes, data, erase, export, groups, hot, import, index,
-    keyspace, queue, republish, ring, status, transaction, update, user,
+    keyspace, queue, republish, ring, schema, status, transaction, update, user,
 };
 use starling_node::config::Address;
 
@@ -175,6 +175,9 @@ pub(crate) enum ClientCommand {
     /// In any other file, each row becomes an event, and --key names the field that holds its key.
     /// Rows with the same key, or in the same partition of a topic, are written in file order.
     /// Importing a file twice writes every row twice, the second time as a newer event.
+    ///
+    /// If the keyspace has a schema, the columns of a table get their types from it, and a row that
+    /// does not fit it is a bad row.
     Import(Box<import::ImportArgs>),
     /// Export a keyspace to a file.
     ///
@@ -215,6 +218,9 @@ pub(crate) enum ClientCommand {
     /// Create, alter, drop and show keyspaces.
     #[command(subcommand)]
     Keyspace(keyspace::Command),
+    /// Set, show and check the JSON Schema of a keyspace, and name its owner.
+    #[command(subcommand)]
+    Schema(schema::Command),
     /// Show, reset and delete consumer groups.
     #[command(subcommand)]
     Groups(groups::Command),
@@ -245,6 +251,7 @@ pub(crate) async fn run(connect: &ConnectArgs, mut command: ClientCommand) -> Re
         ClientCommand::Import(args) => args.open()?,
         ClientCommand::Export(args) => args.check()?,
         ClientCommand::Ring(args) => args.check()?,
+        ClientCommand::Schema(args) => args.prepare()?,
         _ => {}
     }
     let waits = matches!(&command, ClientCommand::Status(args) if args.waits());
@@ -271,6 +278,7 @@ pub(crate) async fn run(connect: &ConnectArgs, mut command: ClientCommand) -> Re
         ClientCommand::Hot(args) => hot::run(client, out, args).await,
         ClientCommand::Ring(args) => ring::run(client, out, args).await,
         ClientCommand::Keyspace(args) => keyspace::run(client, out, args).await,
+        ClientCommand::Schema(args) => schema::run(client, out, args).await,
         ClientCommand::Groups(args) => groups::run(client, out, args).await,
         ClientCommand::Queue(args) => Box::pin(queue::run(client, out, args)).await,
         ClientCommand::User(args) => user::run(client, out, args).await,

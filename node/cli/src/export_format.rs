@@ -52,6 +52,12 @@ pub struct Head {
     /// The settings of the keyspace. Exports of earlier releases have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settings: Option<Settings>,
+    /// The text of the keyspace's current schema.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schema: Option<String>,
+    /// The owner of the keyspace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
 }
 
 /// The settings of a keyspace, as `starling --json keyspace list` prints them.
@@ -209,7 +215,7 @@ pub enum Line {
     /// The last line, with the number of events.
     End(u64),
     /// The first line of another export that follows the first one.
-    Head(Head),
+    Head(Box<Head>),
 }
 
 /// Appends the line of an event.
@@ -296,7 +302,8 @@ pub fn decode(line: &[u8]) -> Result<Line, String> {
         return Ok(Line::End(rows));
     }
     if fields.starling_export.is_some() {
-        return Head::of_line(line).map(Line::Head).ok_or_else(|| "half a first line".to_owned());
+        let head = Head::of_line(line).ok_or("half a first line")?;
+        return Ok(Line::Head(Box::new(head)));
     }
     let from_base64 = |text: String| {
         BASE64_STANDARD.decode(text).map(Bytes::from).map_err(|error| error.to_string())

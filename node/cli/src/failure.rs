@@ -46,6 +46,9 @@ pub enum Failure {
     /// A step has refused its transaction.
     #[error(transparent)]
     Step(Box<starling_client::RefusedStep>),
+    /// A schema was refused, or stored values do not fit it.
+    #[error("{0}")]
+    Schema(String),
     /// A change of the ring may or may not have been decided.
     #[error("{0}. See `starling ring status`, or repeat the command")]
     Undecided(#[source] ClientError),
@@ -146,7 +149,7 @@ impl Failure {
             Self::Row(error) if matches!(error.without_file(), RowError::Input { .. }) => {
                 exit::OTHER
             }
-            Self::Row(_) | Self::Step(_) => exit::CHANGE_REQUEST,
+            Self::Row(_) | Self::Step(_) | Self::Schema(_) => exit::CHANGE_REQUEST,
             Self::Usage(_) => 2,
             Self::Unhealthy(_) => exit::UNHEALTHY,
             Self::Interrupted(_) => exit::INTERRUPTED,
@@ -179,6 +182,7 @@ fn hint(error: &ClientError) -> &'static str {
         }
         ClientError::UnknownNode(_) => ": `starling status` lists its nodes",
         ClientError::Unknown { .. } => ". Read the key before you repeat the write",
+        _ if error.violation().is_some() => ". `starling schema show KEYSPACE` lists the fields",
         _ => "",
     }
 }

@@ -7,11 +7,11 @@ use serde_json::json;
 use starling_client::{Client, ErrorCode, ErrorKind, Index, IndexInfo, Keyspace, QueryCursor};
 use starling_node::json::fields::{self, Selection};
 
-use super::Failure;
 use super::client::{KeyspaceArg, interrupt};
 use super::data::{page_size, print_count, print_row};
 use super::output::{Out, count, printable};
 use super::selection::ConditionArgs;
+use super::{Failure, schema};
 
 const POLL: Duration = Duration::from_millis(200);
 
@@ -95,6 +95,7 @@ pub(super) async fn run(client: &Client, out: Out, command: Command) -> Result<(
         Command::Create { keyspace, name, field, no_wait } => {
             let index = keyspace.of(client).index(name);
             index.create_on(&field.iter().map(String::as_str).collect::<Vec<_>>()).await?;
+            warn_of_unknown_fields(out, &keyspace.of(client), &field).await;
             let info = if no_wait { index.info().await? } else { built(out, &index).await? };
             show(out, &keyspace.of(client), &info).await
         }
@@ -118,6 +119,37 @@ pub(super) async fn run(client: &Client, out: Out, command: Command) -> Result<(
                 format!("dropped index {}\n", printable(name.as_bytes()))
             })
         }
+    }
+}
+
+/// Names the fields that the keyspace's schema lacks, which are probably misspelt.
+async fn warn_of_unknown_fields(out: Out, keyspace: &Keyspace, fields: &[String]) {
+    // The index exists by now, so the command must not fail for want of a warning.
+    let Ok(Some(schema)) = schema::schema_if_told(keyspace).await else { return };
+    for field in fields {
+        let names = names_in(field);
+        if schema.shape().lacks(&names.iter().map(String::as_str).collect::<Vec<_>>()) {
+            out.complain(&format!(
+                "the schema has no field '{}': `starling schema show {}` lists its fields",
+                printable(field.as_bytes()),
+                keyspace.name()
+            ));
+        }
+    }
+}
+
+/// The names that lead to a valid field of an index: `items` and `sku` in `$.items[*].sku`.
+fn names_in(field: &str) -> Vec<String> {
+    let split = |path: &str| -> Vec<String> {
+        let unescape = |name: &str| name.replace("~1", "/").replace("~0", "~");
+        match path.strip_prefix('/') {
+            Some(pointer) => pointer.split('/').map(unescape).collect(),
+            None => path.split_terminator('.').map(str::to_owned).collect(),
+        }
+    };
+    match field.strip_prefix("$.").and_then(|it| it.split_once("[*]")) {
+        Some((array, within)) => [split(array), split(within.trim_start_matches('.'))].concat(),
+        None => split(field),
     }
 }
 

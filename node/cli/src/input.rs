@@ -19,8 +19,8 @@ use super::compression::Compression;
 use super::export_format::{FORMAT, Head};
 use super::rows::{Format, export, first_export};
 
-/// Longest first line of an export, in bytes.
-const HEAD_SIZE_MAX: u64 = 64 << 10;
+/// Longest first line of an export, in bytes. It has room for the largest schema as a JSON string.
+const HEAD_SIZE_MAX: u64 = 256 << 10;
 
 /// Files that cannot be imported: where they have which bytes, and what they are.
 const FOREIGN: [(usize, &[u8], &str); 15] = [
@@ -234,12 +234,11 @@ mod tests {
     #[test]
     fn an_export_is_recognized() {
         let head = Head {
-            at: None,
             format: 1,
             keyspace: "a".to_owned(),
             history: true,
-            prefix: String::new(),
-            settings: None,
+            schema: Some("\n".repeat(64 << 10)),
+            ..Head::default()
         };
         let mut input = open(&[&head.to_line()[..], b"rest"].concat()).unwrap();
         assert_eq!(input.export, Some(head));

@@ -5,12 +5,12 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use serde_json::json;
 use starling_client::{
-    Client, ClientError, Durability, KeyspaceDefinition, KeyspaceSetting, KeyspaceSettings,
-    KeyspaceUsage, Level, LogRetention,
+    Client, ClientError, Contract, Durability, KeyspaceDefinition, KeyspaceSetting,
+    KeyspaceSettings, KeyspaceUsage, Level, LogRetention,
 };
 
-use super::output::{Out, count, size};
-use super::{Failure, confirm, ring};
+use super::output::{Out, count, printable, size};
+use super::{Failure, confirm, ring, schema};
 use starling_core::keyspaces::default_replication;
 use starling_node::io::time::utc;
 use starling_node::usage::{Kept, log_bytes};
@@ -50,7 +50,7 @@ pub(crate) enum Command {
         #[arg(long)]
         dropped: bool,
     },
-    /// Show the settings of a keyspace, and how much of it each node stores.
+    /// Show the settings and the owner of a keyspace, and how much of it each node stores.
     Show {
         /// The name of the keyspace.
         name: String,
@@ -260,7 +260,8 @@ pub(super) async fn run(client: &Client, out: Out, command: Command) -> Result<(
         Command::Show { name } => {
             let keyspace = find(client, &name).await?;
             let kept = Kept::ask(client, &name).await;
-            show(client, out, [keyspace], Some(&kept)).await
+            let contract = schema::contract_if_told(&client.keyspace(name)).await?;
+            show(client, out, [keyspace], Some(&Details { kept, contract })).await
         }
     }
 }
@@ -273,11 +274,17 @@ async fn states(client: &Client) -> Result<Vec<KeyspaceState>, Failure> {
     }
 }
 
+/// What only `keyspace show` tells.
+struct Details {
+    kept: Kept,
+    contract: Option<Contract>,
+}
+
 async fn show(
     client: &Client,
     out: Out,
     keyspaces: impl IntoIterator<Item = KeyspaceDefinition>,
-    kept: Option<&Kept>,
+    details: Option<&Details>,
 ) -> Result<(), Failure> {
     let states = states(client).await?;
     for keyspace in keyspaces {
@@ -287,7 +294,15 @@ async fn show(
             json.insert("protected".to_owned(), true.into());
             line.insert_str(line.len() - 1, ", protected");
         }
-        if let Some(kept) = kept {
+        if let Some(Details { kept, contract }) = details {
+            if let Some(contract) = contract.as_ref().filter(|it| !it.owner.is_empty()) {
+                json.insert("owner".to_owned(), contract.owner.as_str().into());
+                line += &format!("  owner: {}\n", printable(contract.owner.as_bytes()));
+            }
+            if let Some(contract) = contract.as_ref().filter(|it| it.schema().is_some()) {
+                json.insert("schema_version".to_owned(), contract.version().into());
+                line += &format!("  schema: version {}\n", contract.version());
+            }
             json.insert("usage".to_owned(), kept.json());
             line += &kept_text(kept);
         }

@@ -16,7 +16,9 @@ use clap::Args;
 use futures_util::{StreamExt, stream};
 use indicatif::ProgressBar;
 use serde_json::json;
-use starling_client::{Bytes, Client, Cursor, EventInfo, HistoryPages, Scan, Stamp, Version};
+use starling_client::{
+    Bytes, Client, Cursor, EventInfo, HistoryPages, Scan, Schema, Stamp, Version,
+};
 use starling_node::when::When;
 
 use self::target::{Target, Written};
@@ -26,8 +28,8 @@ use super::compression::Compression;
 use super::export_format::{self, Entry, FORMAT, Head, Settings};
 use super::keyspace;
 use super::output::{Out, count, json_for_terminal};
-use super::resume;
 use super::table::{Style, Table};
+use super::{resume, schema};
 
 /// Most histories that are read at the same time. Each may hold a page in memory.
 const HISTORIES_MAX: usize = 8;
@@ -207,7 +209,7 @@ async fn lines(
         history: args.history,
         prefix: args.prefix.clone(),
         at: args.at.map(|at| at.last().to_string()),
-        settings: None,
+        ..Head::default()
     };
     let resumed = args.path().filter(|_| args.resume).map(|path| Target::reopen(path, &head));
     let (mut target, written, head) = match resumed.transpose()?.flatten() {
@@ -259,6 +261,12 @@ impl Export<'_> {
         let name = self.args.keyspace.name();
         let found = client.keyspace_definition(name).await?.map(|(_, found)| found);
         self.has_ttl = found.as_ref().is_some_and(|found| found.ttl().is_some());
+        if let Some(head) = &mut self.head
+            && let Some(contract) = schema::contract_if_told(&client.keyspace(name)).await?
+        {
+            head.schema = contract.schema().map(Schema::text).map(str::to_owned);
+            head.owner = Some(contract.owner).filter(|owner| !owner.is_empty());
+        }
         let mut scan = self.args.scan(client, at);
         if self.args.history {
             scan = scan.with_deletes();

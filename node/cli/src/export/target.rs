@@ -92,9 +92,14 @@ impl Target {
             if size == 0 {
                 let found = lines.next().and_then(Head::of_line);
                 written.at = found.as_ref().and_then(|found| found.at.as_ref()?.parse().ok());
-                // The settings may have been altered since, and an age names another time by now.
-                let comparable =
-                    |found: Head| Head { settings: None, at: head.at.clone(), ..found };
+                // The keyspace may have been altered since, and an age names another time by now.
+                let comparable = |found: Head| Head {
+                    settings: None,
+                    schema: None,
+                    owner: None,
+                    at: head.at.clone(),
+                    ..found
+                };
                 if found.map(comparable).as_ref() != Some(head)
                     || written.at.is_some() != head.at.is_some()
                 {

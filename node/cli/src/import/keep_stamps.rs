@@ -18,6 +18,7 @@ use starling_core::keyspaces::KeyspaceSpec;
 use starling_node::io::time::Clock;
 use starling_wire::{self as wire, Annotation, KEY_SIZE_MAX, Topology, WireAttributes};
 
+use super::contract::Exported;
 use super::sorted::{Sorted, Unsorted};
 use super::source::{Source, SourceRows};
 use crate::Failure;
@@ -39,6 +40,7 @@ pub(super) async fn run(
     let clock = Clock::start();
     let settings = source.export.as_ref().and_then(|head| head.settings.as_ref());
     let settings = settings.map(|it| it.to_settings(&name)).transpose().map_err(Failure::Usage)?;
+    let contract = Exported::of(source.export.as_ref())?;
     let progress = out.progress_bar(source.size).with_message("sorting");
     let (rows, topology) = (source.rows(None, &progress), client.topology().await?);
     // Not on this thread, which keeps the connections alive.
@@ -63,6 +65,7 @@ pub(super) async fn run(
         Failure::Client(error) if error.kind() != ErrorKind::ChangeRequest => unfinished(&error),
         failure => failure,
     })?;
+    contract.hand_to(out, &client.keyspace(name.as_str())).await.map_err(|it| unfinished(&it))?;
     let elapsed = Duration::from_micros(clock.mono().0);
     let json = json!({
         "keyspace": name,

@@ -10,6 +10,7 @@
 //! - An interrupted import prints where to continue. Rows that are written again then make no
 //!   second event, because their requests have the same ids as before.
 
+mod contract;
 mod folder;
 mod keep_stamps;
 mod numbering;
@@ -81,8 +82,8 @@ pub struct ImportArgs {
     /// Write at most this many rows per second.
     #[arg(long, value_name = "ROWS", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     rate: Option<u32>,
-    /// Skip and count rows that are malformed or have no key, instead of stopping. The import still
-    /// fails if all rows are bad.
+    /// Skip and count rows that are malformed, have no key or do not fit the keyspace's schema,
+    /// instead of stopping. The import still fails if all rows are bad.
     #[arg(long)]
     skip_bad: bool,
     /// Continue after a row that could not be written, instead of stopping. Later rows with the
@@ -97,9 +98,9 @@ pub struct ImportArgs {
     #[arg(long, value_name = "PLACE")]
     resume: Option<Place>,
     /// Keep the stamps and request ids of an export, and create the keyspace with the exported
-    /// settings. If the keyspace exists, it must never have been written to. Needs the `admin`
-    /// right, all nodes up, and room for a copy of the file in TMPDIR. To continue after an
-    /// interruption, run the command again.
+    /// settings, schema and owner. If the keyspace exists, it must never have been written to. Needs
+    /// the `admin` right, all nodes up, and room for a copy of the file in TMPDIR. To continue after
+    /// an interruption, run the command again.
     #[arg(
         long,
         conflicts_with_all = ["key", "level", "durability", "rate", "skip_bad", "keep_going", "receipts", "resume"]
@@ -204,16 +205,32 @@ impl Tally {
 /// Runs the command.
 pub(super) async fn run(client: &Client, out: Out, mut args: ImportArgs) -> Result<(), Failure> {
     let source = args.source.take().expect("it was opened first");
-    for warning in &source.warnings {
-        out.complain(warning);
-    }
     let exported = source.export.as_ref().map(|head| head.keyspace.clone());
     let name = args.keyspace.clone().or(exported).unwrap_or_else(|| "default".to_owned());
     if args.keep_stamps {
+        let source = fit_to_keyspace(client, out, &name, source).await?;
         return keep_stamps::run(client, out, name, source).await;
     }
     let target = crate::keyspace::find(client, &name).await?;
+    let source = fit_to_keyspace(client, out, &name, source).await?;
     write_rows(client, out, args, source, &target).await
+}
+
+/// Gives the source the keyspace's schema, if there is one, and tells the user what to expect.
+async fn fit_to_keyspace(
+    client: &Client,
+    out: Out,
+    name: &str,
+    source: Source,
+) -> Result<Source, Failure> {
+    let schema = crate::schema::schema_if_told(&client.keyspace(name)).await?;
+    // Not on this thread, which keeps the connections alive.
+    let typed = tokio::task::spawn_blocking(move || source.with_types(schema)).await;
+    let source = typed.expect("reading does not panic, and nobody aborts it")?;
+    for warning in &source.warnings {
+        out.complain(warning);
+    }
+    Ok(source)
 }
 
 /// Writes the rows as new events.

@@ -65,6 +65,11 @@ impl Opened {
         self.input.export.is_some() || self.input.first_export.is_some()
     }
 
+    /// Whether its rows are those of a table.
+    pub(super) fn is_table(&self) -> bool {
+        self.layout.as_ref().is_some_and(|it| !matches!(it.format, Format::Jsonl | Format::Kcat))
+    }
+
     /// Whether it is read as the records of kcat.
     pub(super) fn has_records(&self) -> bool {
         !self.is_export() && self.layout.is_none()
@@ -106,8 +111,7 @@ impl Options {
             }
             opened.layout = self.layout(path, &opened.input)?;
         }
-        let is_json = |it: &Layout| matches!(it.format, Format::Jsonl | Format::Kcat);
-        if self.types.are_given() && opened.layout.as_ref().is_none_or(is_json) {
+        if self.types.are_given() && !opened.is_table() {
             return Err(usage(
                 "--type and --infer-types are for tables: JSON has types of its own",
             ));

@@ -11,14 +11,16 @@ use std::io::{self, BufRead};
 use std::path::{Path, PathBuf};
 
 use indicatif::ProgressBar;
+use starling_client::Schema;
 
 use super::folder::Listing;
 use super::numbering::Numbering;
 use super::options::{Opened, Options};
-use super::types::{Survey, Type, Typing, columns_of};
+use super::types::{Declared, Survey, Type, Typing, columns_of};
 use crate::Failure;
 use crate::export_format::Head;
 use crate::input::Text;
+use crate::output::printable;
 use crate::rows::{Row, RowError, Rows, listed};
 
 /// Without types, this many rows of tables are examined for columns of numbers.
@@ -28,6 +30,8 @@ const SAMPLE_ROWS: u64 = 1000;
 #[derive(Debug)]
 pub(super) struct Source {
     options: Options,
+    /// The files and folders as the user named them.
+    named_paths: Vec<PathBuf>,
     waiting: VecDeque<Waiting>,
     pub(super) numbering: Numbering,
     /// The first line of the first export.
@@ -36,9 +40,11 @@ pub(super) struct Source {
     pub(super) size: Option<u64>,
     /// Whether it has the records of a topic.
     pub(super) has_records: bool,
+    has_tables: bool,
     /// What the user may not expect.
     pub(super) warnings: BTreeSet<String>,
     typing: Option<Typing>,
+    schema: Option<Schema>,
 }
 
 /// A file whose turn has not come.
@@ -56,35 +62,58 @@ impl Source {
         options: &Options,
         needs_stamps: bool,
     ) -> Result<Self, Failure> {
-        let mut source = Self::open_untyped(paths, options, needs_stamps)?;
-        if !options.types.are_given() {
-            return Ok(source);
-        }
-        let mut survey = Survey::default();
-        if source.paths().all(|path| path != Path::new("-") && path.is_file()) {
-            survey = Self::open_untyped(paths, options, needs_stamps)?.survey();
-        } else if options.types.infer_types {
+        let source = Self::open_untyped(paths, options, needs_stamps)?;
+        if options.types.infer_types && !source.can_be_read_twice() {
             return Err(Failure::Usage(
                 "--infer-types reads its input twice, and so takes no pipe: save the input to a file, or use --type".to_owned(),
             ));
         }
-        let typing = Typing::new(&options.types, &survey, &source.numbering)?;
-        if options.types.infer_types {
-            source.warnings.extend(typing.describe(&survey, &source.numbering));
-        }
-        source.warnings.extend(typing.choices.iter().cloned());
-        source.typing = Some(typing);
         Ok(source)
     }
 
-    /// Reads all rows. The import itself reports those that are bad.
+    fn can_be_read_twice(&self) -> bool {
+        self.paths().all(|path| path != Path::new("-") && path.is_file())
+    }
+
+    /// Decides the types of columns, by the options and by the schema of the keyspace. Rows that do
+    /// not fit the schema will be bad rows. This may read all files.
+    pub(super) fn with_types(mut self, schema: Option<Schema>) -> Result<Self, Failure> {
+        let options = &self.options.types;
+        let declared = schema.as_ref().filter(|_| self.has_tables).map_or_default(Declared::of);
+        self.schema = schema;
+        if options.decimal_mark.is_some() && !options.are_given() && !declared.has_numbers() {
+            return Err(Failure::Usage(
+                "--decimal-mark is for a table with columns of numbers: add --type or --infer-types"
+                    .to_owned(),
+            ));
+        }
+        if !options.are_given() && declared.is_empty() {
+            return Ok(self);
+        }
+        let needs_mark = declared.has_numbers() && options.decimal_mark.is_none();
+        let mut survey = Survey::default();
+        if (options.are_given() || needs_mark) && self.can_be_read_twice() {
+            survey = Self::open_untyped(&self.named_paths, &self.options, false)?.survey();
+        }
+        let typing = Typing::new(options, declared, &survey, &self.numbering)?;
+        if options.infer_types {
+            self.warnings.extend(typing.describe(&survey, &self.numbering));
+        }
+        self.warnings.extend(typing.choices.iter().cloned());
+        self.typing = Some(typing);
+        Ok(self)
+    }
+
+    /// Reads all rows of tables. The import itself reports those that are bad.
     fn survey(self) -> Survey {
         let mut survey = Survey::default();
-        let rows = self.rows(None, &ProgressBar::hidden());
-        for row in
-            rows.take_while(|row| row.as_ref().err().is_none_or(RowError::is_of_one_row)).flatten()
-        {
-            survey.add(&row);
+        let mut rows = self.rows(None, &ProgressBar::hidden());
+        while let Some(row) = rows.next() {
+            match row {
+                Ok(row) if rows.is_in_table() => survey.add(&row),
+                Err(error) if !error.is_of_one_row() => break,
+                _ => {}
+            }
         }
         survey
     }
@@ -98,6 +127,7 @@ impl Source {
         let is_single = paths.len() == 1 && listing.files == paths;
         let mut source = Self {
             options: options.clone(),
+            named_paths: paths.to_vec(),
             waiting: VecDeque::new(),
             numbering: if is_single {
                 Numbering::default()
@@ -107,8 +137,10 @@ impl Source {
             export: None,
             size: Some(0),
             has_records: false,
+            has_tables: false,
             warnings: listing.warning().into_iter().collect(),
             typing: None,
+            schema: None,
         };
         for (index, path) in listing.files.iter().enumerate() {
             let named = |failure| match failure {
@@ -141,6 +173,7 @@ impl Source {
         }
         self.size = self.size.zip(opened.input.size).map(|(before, size)| before + size);
         self.has_records |= opened.has_records();
+        self.has_tables |= opened.is_table();
         self.warnings.extend(opened.warning().map(str::to_owned));
         let stays_open = self.waiting.is_empty() || path == Path::new("-") || !path.is_file();
         let opened = stays_open.then_some(opened);
@@ -199,11 +232,29 @@ impl SourceRows {
         })
     }
 
+    fn is_in_table(&self) -> bool {
+        self.rows.as_ref().is_some_and(Rows::is_table)
+    }
+
+    /// The nodes would refuse a row that does not fit too, but then it could not be skipped.
+    fn checked(&self, row: Row) -> Result<Row, RowError> {
+        if let (Some(schema), Some(payload)) = (&self.source.schema, &row.payload) {
+            schema.check(payload).map_err(|violation| RowError::Misfit {
+                number: row.number,
+                violation: printable(violation.to_string().as_bytes()),
+            })?;
+        }
+        Ok(row)
+    }
+
     fn typed(&mut self, row: Row) -> Result<Row, RowError> {
+        if !self.is_in_table() {
+            return Ok(row);
+        }
         if let Some(typing) = &self.source.typing {
             return typing.apply(row);
         }
-        if self.sample.rows() < SAMPLE_ROWS && self.rows.as_ref().is_some_and(Rows::is_table) {
+        if self.sample.rows() < SAMPLE_ROWS {
             self.sample.add(&row);
         }
         Ok(row)
@@ -230,7 +281,7 @@ impl Iterator for SourceRows {
     fn next(&mut self) -> Option<Self::Item> {
         let error = loop {
             match self.rows.as_mut().and_then(Iterator::next) {
-                Some(Ok(row)) => match self.typed(row) {
+                Some(Ok(row)) => match self.typed(row).and_then(|row| self.checked(row)) {
                     Ok(row) => return Some(Ok(Row { number: self.base + row.number, ..row })),
                     Err(error) => break error,
                 },

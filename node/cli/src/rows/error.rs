@@ -98,6 +98,9 @@ pub enum RowError {
     /// A cell does not fit the type of its column.
     #[error("row {number}: '{text}' in column '{column}' {problem}")]
     Cell { number: u64, column: String, text: String, problem: String },
+    /// The row's value does not fit the keyspace's schema.
+    #[error("row {number} does not fit the keyspace's schema: {violation}")]
+    Misfit { number: u64, violation: String },
     /// `--type` names a column that the table does not have.
     #[error("the table has no column '{column}': name one of its columns with --type ({names})")]
     NoTypedColumn { column: String, names: String },
@@ -166,6 +169,7 @@ impl RowError {
             | Self::SeparatorInKey { .. }
             | Self::LongKey { .. }
             | Self::Cell { .. }
+            | Self::Misfit { .. }
             | Self::BadKey { .. } => true,
         }
     }

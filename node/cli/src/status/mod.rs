@@ -1,6 +1,5 @@
 //! `starling status`: asks the nodes for their state, waits for a condition, and judges their health.
 
-mod columns;
 mod table;
 mod text;
 

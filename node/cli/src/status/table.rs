@@ -9,8 +9,8 @@ use starling_node::status::Seen;
 use starling_node::units::duration_text;
 use starling_wire::{DiskStage, MemberInfo};
 
-use super::columns::{self, Kind, wrap};
 use super::text;
+use crate::columns::{self, Kind, wrap};
 use crate::output::printable;
 use crate::release;
 

@@ -15,6 +15,7 @@ mod files;
 mod harness;
 mod http_tls;
 mod releases;
+mod schemas;
 mod storage;
 mod storage_releases;
 mod witness;

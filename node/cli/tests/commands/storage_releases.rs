@@ -131,7 +131,7 @@ impl Stopped {
             assert!(keys.insert(&versions[0].key), "the events of a key are adjacent");
             assert!(versions.is_sorted_by(|one, next| one.stamp < next.stamp));
         }
-        (head, entries)
+        (*head, entries)
     }
 
     fn expected(&self, name: &str) -> Option<Vec<Value>> {

@@ -1,11 +1,13 @@
-//! [`Typing`]: turns the cells of a table's columns into numbers and booleans.
+//! [`Typing`]: turns the cells of a table's columns into numbers, booleans, arrays and objects.
 //!
 //! Invariants:
 //!
+//! - `--type` overrides the keyspace's schema, and that overrides `--infer-types`.
 //! - A number keeps its digits, and a cell that would lose a leading zero is no number.
 //! - A cell such as 1,234 is read only if an option or other cells tell the decimal mark. In the
 //!   second case, the user is told.
 
+mod declared;
 mod numeral;
 mod survey;
 mod words;
@@ -13,11 +15,13 @@ mod words;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use clap::{ArgGroup, Args, ValueEnum};
+use clap::{Args, ValueEnum};
 use serde_json::value::RawValue;
 
 use super::numbering::Numbering;
 use crate::rows::{Row, RowError, excerpt, listed};
+pub(super) use declared::Declared;
+use declared::Vacancy;
 use numeral::{DecimalMark, Numeral};
 pub(super) use survey::Survey;
 use survey::{Evidence, Example};
@@ -32,24 +36,26 @@ pub(super) enum Type {
     Text,
     Number,
     Boolean,
+    /// An array or an object, which only a schema asks for.
+    #[value(skip)]
+    Json,
 }
 
 /// The options about types.
 #[derive(Clone, Debug, Args)]
-#[command(group = ArgGroup::new("typed").multiple(true))]
 pub(super) struct TypeOptions {
     /// Store a column of a table as a number, a boolean or text, such as price=number. In a number or
     /// a boolean, an empty cell, NA and NULL become null. A boolean may also be t, f, 1 or 0. Can be
-    /// repeated [default: text].
-    #[arg(long = "type", value_name = "COLUMN=TYPE", value_parser = parse_type, group = "typed")]
+    /// repeated [default: as the keyspace's schema says, else text].
+    #[arg(long = "type", value_name = "COLUMN=TYPE", value_parser = parse_type)]
     types: Vec<(String, Type)>,
     /// Store each column of a table as numbers or booleans if all its cells are such. Postal codes,
     /// phone numbers, IP addresses and long ids stay text. The files are read twice.
-    #[arg(long, group = "typed")]
+    #[arg(long)]
     pub(super) infer_types: bool,
     /// The decimal mark of a table's numbers [default: as its numbers show].
-    #[arg(long, value_name = "MARK", ignore_case = true, requires = "typed")]
-    decimal_mark: Option<DecimalMark>,
+    #[arg(long, value_name = "MARK", ignore_case = true)]
+    pub(super) decimal_mark: Option<DecimalMark>,
 }
 
 fn parse_type(text: &str) -> Result<(String, Type), &'static str> {
@@ -89,6 +95,7 @@ pub(super) struct Typing {
     /// The columns that `--type` names, which every table must have.
     named: Vec<String>,
     types: BTreeMap<String, Type>,
+    vacancies: BTreeMap<String, Vacancy>,
     /// The decimal mark of each column of numbers, where it is known.
     marks: BTreeMap<String, DecimalMark>,
     /// Tells the user of each mark that was chosen without them, and on which a value depends.
@@ -102,10 +109,12 @@ impl Typing {
     /// The value of a cell depends on a decimal mark that nothing tells.
     pub(super) fn new(
         options: &TypeOptions,
+        declared: Declared,
         survey: &Survey,
         numbering: &Numbering,
     ) -> Result<Self, RowError> {
         let mut types = if options.infer_types { survey.types() } else { BTreeMap::new() };
+        types.extend(declared.types);
         types.extend(options.types.iter().cloned());
         let numbers = columns_of(&types, Type::Number);
         let numbers: Vec<&str> = numbers.iter().map(String::as_str).collect();
@@ -131,7 +140,7 @@ impl Typing {
             marks.extend(mark.map(|mark| (column.to_owned(), mark)));
         }
         let named = options.types.iter().map(|(column, _)| column.clone()).collect();
-        Ok(Self { named, types, marks, choices })
+        Ok(Self { named, types, vacancies: declared.vacancies, marks, choices })
     }
 
     /// Tells which columns get a type, and why a column that mostly has numbers gets none.
@@ -171,19 +180,34 @@ impl Typing {
             return Err(RowError::NoTypedColumn { column: excerpt(column), names: listed(&names) });
         }
         let mut typed = Vec::with_capacity(payload.len());
-        let mut copied = 0;
+        typed.push(b'{');
         for cell in cells {
-            let json = self.json_of(&cell);
-            let json = json.map_err(|problem| {
-                misfit(row.number, &cell.column, &excerpt(&cell.text), problem)
-            })?;
-            if let Some(json) = json {
-                typed.extend([&payload[copied..cell.span.start], json.as_bytes()].concat());
-                copied = cell.span.end;
-            }
+            let written = &payload[cell.span.clone()];
+            let json = match self.vacancy_of(&cell, written) {
+                Some(Vacancy::LeftOut) => continue,
+                Some(Vacancy::Null) => Some("null".to_owned()),
+                None => self.json_of(&cell).map_err(|problem| {
+                    misfit(row.number, &cell.column, &excerpt(&cell.text), problem)
+                })?,
+            };
+            typed.extend((1 < typed.len()).then_some(b','));
+            serde_json::to_writer(&mut typed, &cell.column).expect("memory takes any text");
+            typed.push(b':');
+            typed.extend(json.as_ref().map_or(written, String::as_bytes));
         }
-        typed.extend(&payload[copied..]);
+        typed.push(b'}');
         Ok(Row { payload: Some(typed.into()), ..row })
+    }
+
+    /// What the schema makes of a cell, if that has no value. `written` is the cell's JSON.
+    fn vacancy_of(&self, cell: &Cell, written: &[u8]) -> Option<Vacancy> {
+        let vacancy = *self.vacancies.get(&cell.column)?;
+        let is_vacant = match self.types.get(&cell.column) {
+            // `NA` may be Namibia.
+            None | Some(Type::Text) => matches!(written, b"\"\"" | b"null"),
+            Some(_) => words::is_missing(&cell.text),
+        };
+        is_vacant.then_some(vacancy)
     }
 
     /// `None` if the cell stays text. The error says why the cell does not fit.
@@ -195,6 +219,12 @@ impl Typing {
                 let value = words::boolean(&cell.text).ok_or("is neither true nor false")?;
                 Ok(Some(value.to_string()))
             }
+            Some(Type::Json) => match serde_json::from_str::<&RawValue>(&cell.text) {
+                Ok(json) => Ok(Some(json.get().to_owned())),
+                Err(_) => {
+                    Err("is not JSON, but the schema asks for an array or an object".to_owned())
+                }
+            },
             Some(Type::Number) => {
                 number(&cell.text, self.marks.get(&cell.column).copied()).map(Some)
             }

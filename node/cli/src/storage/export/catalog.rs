@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use starling_client::KeyspaceDefinition;
+use starling_client::{Contract, KeyspaceDefinition};
 use starling_clock::Stamp;
 use starling_core::groups::records::GROUPS;
 use starling_core::keyspaces::{IndexSpec, KEYSPACES, KeyspaceSpec, Keyspaces, split_stamp};
@@ -21,6 +21,9 @@ use super::writer::Written;
 #[derive(Default)]
 pub(super) struct Catalog {
     keyspaces: BTreeMap<KeyspaceId, KeyspaceDefinition>,
+    /// The texts of the current schemas.
+    pub(super) schemas: BTreeMap<KeyspaceId, String>,
+    pub(super) owners: BTreeMap<KeyspaceId, String>,
     /// The keyspace of consumer groups. Their offsets are places in logs that an import numbers
     /// anew, so they would make consumers skip events.
     groups: Option<KeyspaceId>,
@@ -66,7 +69,12 @@ impl Catalog {
         let imported = merged.iter().filter_map(|it| Some((it.id, it.import?.floor_start())));
         let floor_starts = imported.collect();
         let statuses = merged.get(GROUPS).map(|it| define(&it.settings));
-        Self { keyspaces, groups, statuses, indexes, floor_starts, is_whole }
+        let schemas = merged.iter().filter_map(|it| Some((it.id, it.schema()?.text().to_owned())));
+        let owners = merged.iter().map(|it| {
+            (it.id, Contract::decode(it.contract.encoded()).map_or_default(|it| it.owner))
+        });
+        let (schemas, owners) = (schemas.collect(), owners.filter(|it| !it.1.is_empty()).collect());
+        Self { keyspaces, schemas, owners, groups, statuses, indexes, floor_starts, is_whole }
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (KeyspaceId, &KeyspaceDefinition)> {

@@ -116,7 +116,7 @@ impl<'a> Writer<'a> {
         let name = settings
             .map_or_else(|| format!("unnamed-{:016x}", id.0), |it| it.settings().name.0.clone());
         let path = self.files.add(id, &name)?;
-        let head = head_line(&name, settings);
+        let head = head_line(&name, id, self.catalog);
         let lacks_records = settings.is_some_and(|it| !it.has_key_index());
         let file = Written {
             id,
@@ -135,7 +135,7 @@ impl<'a> Writer<'a> {
         let Some(file) = self.written.get_mut(&id) else { return Ok(()) };
         file.earlier_rows = file.rows;
         self.files.append(id, &export_format::last_line(file.rows))?;
-        self.files.append(id, &head_line(&file.name, self.catalog.get(id)))
+        self.files.append(id, &head_line(&file.name, id, self.catalog))
     }
 
     fn write(&mut self, event: Event, revision: Option<u64>) -> Result<(), Failure> {
@@ -168,14 +168,16 @@ impl<'a> Writer<'a> {
     }
 }
 
-fn head_line(name: &str, settings: Option<&KeyspaceDefinition>) -> Vec<u8> {
+fn head_line(name: &str, id: KeyspaceId, catalog: &Catalog) -> Vec<u8> {
     let head = Head {
         format: FORMAT,
         keyspace: name.to_owned(),
         history: true,
         prefix: String::new(),
         at: None,
-        settings: settings.map(Settings::from),
+        settings: catalog.get(id).map(Settings::from),
+        schema: catalog.schemas.get(&id).cloned(),
+        owner: catalog.owners.get(&id).cloned(),
     };
     head.to_line()
 }
