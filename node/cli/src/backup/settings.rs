@@ -1,8 +1,9 @@
 //! The settings that a keyspace had at a time between two of its backups.
 //!
 //! A backup knows only when they changed last. Before that, those of the backup before hold as far as
-//! anybody knows.
+//! anybody knows. Only the versions of a schema have times of their own.
 
+use starling_client::Contract;
 use starling_core::keyspaces::{KeyspaceSpec, Starts};
 use starling_node::io::time::utc;
 
@@ -27,7 +28,21 @@ pub(super) fn then(pick: &Pick, last_used: u32) -> (Keyspace, Option<String>) {
     let doubt = format!(
         "keyspace {name} gets its settings and log starts of {known}: no backup tells whether they were the same at {at}"
     );
-    (Keyspace { indexes: later.indexes.clone(), ..keyspace }, Some(doubt))
+    let contract = contract_at(pick.at_ms, &keyspace, later).or(keyspace.contract);
+    (Keyspace { indexes: later.indexes.clone(), contract, ..keyspace }, Some(doubt))
+}
+
+/// The `known` owner, with the versions of the schema up to `at_ms`. With an older schema, restored
+/// values might not fit. `None` if the `later` backup has no contract, or no longer has those versions.
+fn contract_at(at_ms: u64, known: &Keyspace, later: &Keyspace) -> Option<Base64> {
+    let decode = |it: &Keyspace| Contract::decode(&it.contract.as_ref()?.0);
+    let mut contract = decode(later)?;
+    if contract.versions.first().is_some_and(|it| 1 < it.number && at_ms < it.created_ms) {
+        return None;
+    }
+    contract.versions.retain(|it| it.created_ms <= at_ms);
+    contract.owner = decode(known).map_or_default(|it| it.owner);
+    Some(Base64(contract.encode().into()))
 }
 
 /// The `earlier` topic with the partitions of the `later` one, if its own do not hold all events.
@@ -47,6 +62,7 @@ pub(super) fn starts(keyspace: &Keyspace) -> Starts {
 
 #[cfg(test)]
 mod tests {
+    use starling_client::Schema;
     use starling_core::keyspaces::Kind;
 
     use super::*;
@@ -75,5 +91,27 @@ mod tests {
         assert_eq!(then(&pick(20), 0), (topic(4, Some(5)), None));
         assert_eq!(then(&pick(19), 0).0, topic(1, None));
         assert_eq!(then(&pick(19), 1).0, topic(4, None));
+    }
+
+    #[test]
+    fn a_schema_is_that_of_the_time_even_between_backups() {
+        let with_versions = |times: &[u64]| {
+            let mut contract = Contract::default();
+            for &ms in times {
+                contract.push(Schema::parse(&format!(r#"{{"minimum":{ms}}}"#)).ok(), ms, true);
+            }
+            Keyspace { contract: Some(Base64(contract.encode().into())), ..topic(1, None) }
+        };
+        let pick = Pick {
+            lacks_statuses: false,
+            series: 1,
+            manifest: 2,
+            at_ms: 15,
+            keyspace: with_versions(&[5, 15, 20]),
+            is_written: true,
+            changed_ms: 20,
+            earlier: Some((10, with_versions(&[5]))),
+        };
+        assert_eq!(then(&pick, 0).0, with_versions(&[5, 15]));
     }
 }
