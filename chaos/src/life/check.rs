@@ -27,6 +27,7 @@ impl Space {
             // First, while the index may still be behind.
             self.check_index(access).await?;
             let changes = self.check_changes(access).await?;
+            self.check_schema(access, &changes).await?;
             let fetched = self.check_fetches(access, &changes).await?;
             if self.definition.has_key_index() {
                 let mut consumed = vec![("Kafka's protocol", fetched)];

@@ -43,6 +43,8 @@ pub enum Kind {
     Stock,
     /// Quiet, with one version of each value, and a log that is compacted after a few seconds.
     Prices,
+    /// Quiet, with a schema that gains fields, and with writes that it must refuse.
+    Invoices,
 }
 
 impl Kind {
@@ -64,7 +66,8 @@ impl Kind {
             | Self::Photos
             | Self::Ledger
             | Self::Streams
-            | Self::Stock => plain,
+            | Self::Stock
+            | Self::Invoices => plain,
             Self::Sessions => plain.with_ttl(self.ttl_ms().map(Duration::from_millis)),
             Self::Prices => plain.with_compacted_log(),
             Self::Payments | Self::Brief | Self::Scratch => plain.topic(),

@@ -12,6 +12,7 @@
 //! | `check.rs`, `judge/` | what is read after a step; whether it is what was promised |
 //! | `cluster.rs`, `files.rs` | the processes; the size of their files, and damage to them |
 //! | `stock.rs`, `erasing.rs` | updates, and queries of an index; erasures |
+//! | `invoices.rs` | a schema that changes, and writes that it must refuse |
 //! | `jobs.rs` | the workers of each keyspace's queue |
 //! | `bank/` | transactions during each step, and their audit |
 //! | `shop/` | an application in Python that joins transactions, a queue and a Kafka group |
@@ -32,6 +33,7 @@ mod consumers;
 mod erasing;
 mod failure;
 mod files;
+mod invoices;
 mod jobs;
 mod judge;
 mod kinds;

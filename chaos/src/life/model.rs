@@ -9,6 +9,7 @@ use starling_client::KeyspaceDefinition;
 
 use super::Kind;
 use super::erasing::Erasure;
+use super::invoices::Extras;
 use super::judge::Jobs;
 use super::retention::Retention;
 
@@ -70,6 +71,8 @@ pub(super) struct Space {
     pub(super) commits: BTreeMap<u32, u64>,
     /// What its queue has handed out.
     pub(super) jobs: Jobs,
+    /// The optional fields of its schema, if it has one.
+    pub(super) extras: Extras,
     /// The number of keys that its writes are drawn from.
     pub(super) keys: u32,
     /// Draws its writes, so that they do not depend on the timing of other keyspaces.
@@ -128,6 +131,7 @@ impl Space {
             erased_offsets: BTreeSet::new(),
             commits: BTreeMap::new(),
             jobs: Jobs::default(),
+            extras: Extras::default(),
             keys: KEYS,
             random: ChaCha8Rng::seed_from_u64(seed),
         }

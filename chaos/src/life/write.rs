@@ -15,7 +15,7 @@ use super::failure::{Outcome, Problem};
 use super::model::{Record, Space};
 use super::retention::Retention;
 use super::wait::insist;
-use super::{Kind, stock};
+use super::{Kind, invoices, stock};
 use crate::processes::HARNESS_TIMEOUT;
 use crate::real::kafka;
 
@@ -90,7 +90,7 @@ impl Space {
         (self.definition.partition_of(key) + shift) % self.definition.partitions()
     }
 
-    fn draw_key(&mut self) -> Bytes {
+    pub(super) fn draw_key(&mut self) -> Bytes {
         format!("k{}", self.random.random_range(0..self.keys)).into()
     }
 
@@ -118,6 +118,8 @@ impl Space {
             self.random.fill_bytes(&mut value[size_of::<usize>()..]);
             if self.kind == Kind::Stock {
                 value = self.next_stock(key, serial, &value);
+            } else if self.kind == Kind::Invoices {
+                value = self.next_invoice(serial, &value);
             }
             wave.push(Record {
                 serial,
@@ -152,6 +154,13 @@ impl Space {
                 _ if is_batch => produce(access, keyspace.name(), records).await,
                 [record] if self.kind == Kind::Stock && record.value.is_some() => {
                     stock::update(&keyspace, record).await
+                }
+                [record]
+                    if self.kind == Kind::Invoices
+                        && record.value.is_some()
+                        && record.serial.is_multiple_of(2) =>
+                {
+                    invoices::update(&keyspace, record, self.extras).await
                 }
                 [record] => put(&keyspace, record).await,
                 _ => append(&keyspace, records).await,

@@ -48,7 +48,7 @@ fn envelope(line: &Value) -> Outcome<Envelope> {
         other => return Err(Problem::Broken(format!("an envelope has the op {other:?}"))),
     };
     let after = &fields["after"];
-    // The objects of `stock` have neither a field `value` nor a field `key`.
+    // The objects of `stock` and `invoices` have neither a field `value` nor a field `key`.
     let event = if !operation.leaves_row() {
         read::of_value(key, None)
     } else if let Some(value) = after.get("value") {

@@ -24,7 +24,8 @@ impl Life<'_> {
                 let create =
                     async || Ok(self.access.client.define_keyspace(kind.definition()).await?);
                 insist("a new keyspace", create).await?;
-                let space = Space::new(kind, self.random.next_u64());
+                let mut space = Space::new(kind, self.random.next_u64());
+                space.create_schema(&self.access).await?;
                 space.create_index(&self.access).await?;
                 space.create_queue(&self.access).await?;
                 self.spaces.push(space);

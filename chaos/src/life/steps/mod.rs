@@ -86,6 +86,7 @@ impl Life<'_> {
 /// Writes a little to each of these keyspaces, takes some of their jobs, and erases keys in some.
 async fn write(access: &Access, spaces: impl IntoIterator<Item = &mut Space>) -> Outcome {
     try_join_all(spaces.into_iter().map(async |space| {
+        space.challenge_schema(access).await?;
         space.pour(access, QUIET_BYTES, QUIET_SIZES).await?;
         space.work(access).await?;
         if space.random.random_ratio(1, 3) { space.erase(access).await } else { Ok(()) }
