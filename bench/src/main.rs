@@ -9,6 +9,7 @@ mod hot;
 mod load;
 mod report;
 mod ring;
+mod schemas;
 mod selecting;
 mod transactions;
 mod workload;
@@ -46,6 +47,8 @@ enum Command {
     Selecting(Box<selecting::SelectingArgs>),
     /// Compare transactions on a running cluster with appends and updates.
     Transactions(Box<load::LoadArgs>),
+    /// Compare puts and updates on a running cluster with a schema and without one.
+    Schemas(Box<load::LoadArgs>),
     /// Grow, heal and shrink a cluster of `scripts/cluster` under load, and print what clients notice.
     /// Needs kcat.
     Ring(Box<ring::RingArgs>),
@@ -61,6 +64,7 @@ fn main() -> ExitCode {
         Command::Fields(args) => block_on(Box::pin(fields::run(&args))),
         Command::Selecting(args) => block_on(Box::pin(selecting::run(&args))),
         Command::Transactions(args) => block_on(Box::pin(transactions::run(&args))),
+        Command::Schemas(args) => block_on(Box::pin(schemas::run(&args))),
         Command::Hot(args) => hot::run(&args),
         Command::Ring(args) => block_on(ring::run(&args)),
         Command::Engine(args) => engine::run(&args).map_err(|error| error.to_string()),

@@ -66,7 +66,7 @@ async fn keyspace(client: &Client, name: &str) -> Result<Keyspace, ClientError> 
 }
 
 /// Requests per second, and their number. Each gets the numbers of its client and of its round.
-async fn rate(
+pub(crate) async fn rate(
     args: &LoadArgs,
     clients: u32,
     request: impl AsyncFn(u32, u32) -> Result<(), ClientError>,
