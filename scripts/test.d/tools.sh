@@ -8,6 +8,9 @@ PATH=$PATH:$tools/prometheus/usr/bin:$tools/minio/bin:/usr/sbin:/sbin
 
 playwright='playwright-core@1.66.1'
 python_libraries='httpx==0.29.0 pytest==9.2.0'
+# The scenarios compare a node's schemas with these. Neither client depends on them.
+pydantic='pydantic==2.14.4 email-validator==2.4.0'
+zod='zod@4.7.4'
 declare -A pinned=(
   [python-linters]="ruff==0.17.8 mypy==2.5.0 $python_libraries"
   [openapi-tools]="schemathesis==4.32.5 openapi-python-client==0.29.1"
@@ -52,6 +55,7 @@ has_tool() {
     python3 | node | go | javac | mvn) is_new_enough "$1" ;;
     python3-venv) python3 -c 'import ensurepip, venv' ;;
     prometheus) command -v prometheus && command -v promtool ;;
+    postgresql) [ -x "$(pg_config --bindir)/postgres" ] ;;
     kafka-clients) [ -f "$target/clients/installed" ] ;;
     git-history) git -C "$root" rev-parse --verify "$newest_release^{commit}" ;;
     *) if [ -n "${pinned[$1]:-}" ]; then [ "$(cat "$tools/$1/installed")" = "${pinned[$1]}" ]; else command -v "$1"; fi ;;
@@ -133,9 +137,9 @@ install_tools() {
 # Installs the clients for Python and TypeScript from their packages into FOLDER, as a user would: `venv` and `node_modules`.
 install_clients() {
   local libraries
-  read -ra libraries <<<"$python_libraries"
+  read -ra libraries <<<"$python_libraries $pydantic"
   "$root/scripts/package" --clients --out "$1" >/dev/null
   python3 -m venv "$1/venv"
   "$1/venv/bin/pip" install --quiet --disable-pip-version-check "$1"/*.whl "${libraries[@]}"
-  npm install --prefix "$1" --silent --no-audit --no-fund "$1"/*.tgz "$playwright"
+  npm install --prefix "$1" --silent --no-audit --no-fund "$1"/*.tgz "$playwright" "$zod"
 }

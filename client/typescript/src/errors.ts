@@ -113,18 +113,11 @@ export class SchemaViolation extends Refused {
   readonly field: string;
   /** The keyword of the schema that the field violates, such as "minimum" or "required", or "json" if the value is not JSON. */
   readonly rule: string;
-  /** In a transaction, the place of the step with that value, from 0. `stepName` and `found` are as in a `Conflict`. */
-  readonly step?: number;
-  readonly stepName?: string;
-  readonly found?: Row;
 
-  constructor(problem: Problem) {
-    super(problem.detail, problem.code);
-    this.field = problem.field ?? "";
-    this.rule = problem.rule ?? "";
-    this.step = problem.step;
-    this.stepName = problem.name;
-    this.found = foundIn(problem);
+  constructor({ detail, code, field = "", rule = "" }: Problem) {
+    super(detail, code);
+    this.field = field;
+    this.rule = rule;
   }
 }
 

@@ -65,7 +65,7 @@ class Refused(Error):
 
 
 class StepRefusal(Refused):
-    """What `Conflict`, `Rejected` and `SchemaViolation` tell about the step that has refused a transaction.
+    """What `Conflict` and `Rejected` tell about the step that has refused a transaction.
 
     `step` is its place, from 0, and `step_name` the `name` that the program gave it. `found` is the value of its key:
     None if the key has none, or if the user may not read it. Outside a transaction, all three are None.
@@ -96,7 +96,7 @@ class Rejected(StepRefusal):
     """An update cannot be applied to the current value, for example because of `min`, `max` or `if_equal`."""
 
 
-class SchemaViolation(StepRefusal):
+class SchemaViolation(Refused):
     """A value, or the result of an update, does not fit the keyspace's schema, so nothing was written.
 
     `field` is a path such as "items[2].sku", or "" for the whole value. `rule` is the keyword of the schema that the
@@ -178,7 +178,6 @@ def of_problem(problem: Json) -> Refused | Unavailable:
         return rejected
     if code == "SchemaViolation":
         violation = SchemaViolation(detail, code)
-        violation._read_step(problem)
         violation.field = problem["field"]
         violation.rule = problem["rule"]
         return violation
