@@ -12,6 +12,8 @@ import { listIndexes, mayHaveIndexes } from "./indexes.js";
 
 /** So many readers of each kind are named. */
 const READERS_MAX = 20;
+/** A longer list of fields begins folded, because it would push the keys far down the page. */
+const OPEN_FIELDS_MAX = 30;
 
 /** @param {string} name @param {Child[]} value */
 const entry = (name, ...value) => box("", h("dt", {}, name), h("dd", {}, ...value));
@@ -41,7 +43,7 @@ async function indexLinks(keyspace) {
 
 /** Each kind is filled in by itself, so that a list which is slow or forbidden does not hide the others. @param {string} kind @param {Promise<Node[]>} links */
 function readers(kind, links) {
-  const list = h("span", {}, muted("…"));
+  const list = h("span", {}, muted("Loading…"));
   /** @param {Node[]} all */
   const named = (all) => {
     const shown = all.slice(0, READERS_MAX).flatMap((it, at) => (at ? [", ", it] : [it]));
@@ -79,9 +81,9 @@ function versionOf({ version, schema, versions }) {
 /** @param {Keyspace} keyspace @param {Contract} contract */
 function schemaParts({ name, isAdmin }, { schema, fields }) {
   if (schema === null) return [isAdmin && note("It takes any value. ", h("code", {}, `starling schema infer ${name}`), " proposes a schema from those that it has.")];
-  const list = () => box("tall", table(["Field", "Type", "Presence", "Description"], fields.map(fieldRow)));
+  const list = box("stack described", table(["Field", "Type", "Presence", "Description"], fields.map(fieldRow)));
   return [
-    fields.length > 0 && h("details", { open: true }, h("summary", {}, count(fields.length, "field")), box("stack", list())),
+    fields.length > 0 && h("details", { open: fields.length <= OPEN_FIELDS_MAX }, h("summary", {}, count(fields.length, "field")), list),
     h("details", { open: !fields.length }, h("summary", {}, "As JSON Schema"), box("stack", h("pre", {}, pretty(JSON.stringify(schema))))),
   ];
 }

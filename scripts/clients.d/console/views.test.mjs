@@ -126,6 +126,38 @@ test("an edit saves what it shows", async () => {
   assert.equal(await api("GET", "keyspaces/default/keys/packed"), "plain");
 });
 
+test("a keyspace shows its owner, its fields and its readers, and the editors name a field that does not fit", async () => {
+  const path = "keyspaces/parts";
+  const properties = { stock: { type: "integer", minimum: 0, description: HOSTILE }, [HOSTILE]: { type: ["string", "null"] } };
+  await api("PUT", path, '{"partitions":1}');
+  await api("PUT", `${path}/schema`, JSON.stringify({ schema: { type: "object", properties, required: ["stock"] }, owner: `Stores ${HOSTILE}` }));
+  await api("PUT", `${path}/queues/reorder`, "{}");
+  await api("PUT", `${path}/indexes/by-stock`, '{"field":"stock"}');
+  await api("POST", "groups/inventory/reset?keyspace=parts&to=earliest");
+  await open(page, "keyspace?name=parts");
+  const card = page.locator("section", { has: page.getByRole("heading", { name: "Owner, schema and readers" }) });
+  for (const name of ["inventory", "reorder", "by-stock"]) await card.getByRole("link", { name }).waitFor();
+  await see(`Stores ${HOSTILE}`);
+  await see("version 1");
+  const rows = await Promise.all((await card.locator("tbody tr").all()).map((row) => row.locator("td").allTextContents()));
+  assert.deepEqual(rows.sort(), [[HOSTILE, "string or null", "optional", ""], ["stock", "integer", "required", HOSTILE]]);
+
+  await press("New key");
+  await page.getByLabel("Key", { exact: true }).fill("bolt");
+  await page.getByRole("textbox", { name: "Value", exact: true }).fill("many");
+  await press("Add the key");
+  await see("The value does not fit the schema");
+  await page.getByRole("textbox", { name: "Value", exact: true }).fill('{"stock":1}');
+  await press("Add the key");
+  await press("Edit");
+  await page.getByRole("textbox", { name: "Value" }).fill('{"stock":-1}');
+  await press("Put the value");
+  await see("The field “stock” does not fit the schema");
+  // Later tests expect only their own groups and queues.
+  await api("DELETE", "groups/inventory");
+  await api("DELETE", `${path}/queues/reorder`);
+});
+
 test("different versions never look equal", async () => {
   const long = "A".repeat(25_000);
   const values = [[`${long}1`, `${long}2`], [{ base64: `${long}/w==` }, { base64: `${long}/g==` }], ["[1,2]", "[1, 2]"], ["\r", "\\u{d}"], ["0x ff", { base64: "/w==" }]];
