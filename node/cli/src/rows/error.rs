@@ -99,7 +99,7 @@ pub enum RowError {
     #[error("row {number}: '{text}' in column '{column}' {problem}")]
     Cell { number: u64, column: String, text: String, problem: String },
     /// The row's value does not fit the keyspace's schema.
-    #[error("row {number} does not fit the keyspace's schema: {violation}")]
+    #[error("row {number}: {violation}")]
     Misfit { number: u64, violation: String },
     /// `--type` names a column that the table does not have.
     #[error("the table has no column '{column}': name one of its columns with --type ({names})")]

@@ -92,13 +92,13 @@ fn imports_follow_the_schema_and_exports_carry_it() {
         "id;total;paid;coupon;tags\n007;1,250;t;NA;[]\n008;1234,5;;;\n009;-1;;;\n010;1;;;a\n";
     node.file("orders.csv", table);
     let import = |options: &str| run(&node, &format!("import -k orders --key id {options}"));
-    import("orders.csv").fails(13, &["decimal comma", "row 3 does not fit", "total"]);
+    import("orders.csv").fails(13, &["decimal comma", "row 3: the value does not fit", "total"]);
     let report = import("--json --skip-bad --infer-types orders.csv").value();
     assert_eq!((&report["taken"], &report["skipped"]), (&json!(2), &json!(2)));
     let get = |key: &str| run(&node, &format!("get -k orders {key} --raw")).succeeds();
     assert_eq!(get("007"), r#"{"id":"007","total":1.250,"paid":true,"coupon":"NA","tags":[]}"#);
     assert_eq!(get("008"), r#"{"id":"008","total":1234.5,"coupon":null}"#);
-    import("--type total=text orders.csv").fails(13, &["row 1 does not fit"]);
+    import("--type total=text orders.csv").fails(13, &["row 1: the value does not fit"]);
 
     // The value of `old` predates the schema, and comes back all the same.
     run(&node, "export -k orders -o orders.jsonl").succeeds();
