@@ -38,7 +38,7 @@ pub struct Description {
 /// How far a group is in a partition.
 #[derive(Clone, Debug, Serialize)]
 pub struct Progress {
-    /// The keyspace, or `KEYSPACE.debezium`.
+    /// The keyspace, `KEYSPACE.debezium` or `KEYSPACE.typed`.
     pub keyspace: String,
     /// The partition.
     pub partition: u32,

@@ -50,6 +50,8 @@ pub struct Republished {
     /// How many of a topic's records were not published, because only Kafka's protocol can write their
     /// keys or headers.
     pub kafka_only: u64,
+    /// How many keys were not published, because their values do not fit the keyspace's schema.
+    pub misfits: u64,
 }
 
 impl Republish {
@@ -111,6 +113,7 @@ impl Republish {
                 match result {
                     Ok(_) => done.keys += 1,
                     Err(ClientError::Conflict { .. }) => done.skipped += 1,
+                    Err(error) if error.violation().is_some() => done.misfits += 1,
                     Err(error) if is_too_large(&error) => done.too_large += 1,
                     Err(error) => return Err(error),
                 }

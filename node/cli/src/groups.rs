@@ -29,7 +29,7 @@ pub(crate) enum Command {
     Reset {
         /// The name of the group.
         group: String,
-        /// The keyspace, or `KEYSPACE.debezium`. By default, every keyspace that the group has
+        /// The keyspace, `KEYSPACE.debezium` or `KEYSPACE.typed`. By default, every keyspace that the group has
         /// read.
         #[arg(short, long)]
         keyspace: Option<String>,

@@ -33,8 +33,11 @@ pub(super) async fn run(client: &Client, out: Out, args: RepublishArgs) -> Resul
     if args.requeue {
         republish = republish.requeue();
     }
-    let Republished { keys, skipped, too_large, kafka_only, .. } = republish.await?;
-    let json = json!({ "republished": keys, "changed": skipped, "too_large": too_large, "kafka_only": kafka_only });
+    let Republished { keys, skipped, too_large, kafka_only, misfits, .. } = republish.await?;
+    let json = json!({
+        "republished": keys, "changed": skipped, "too_large": too_large, "kafka_only": kafka_only,
+        "misfits": misfits,
+    });
     out.value(&json, || {
         let changed = match skipped {
             0 => String::new(),
@@ -45,6 +48,7 @@ pub(super) async fn run(client: &Client, out: Out, args: RepublishArgs) -> Resul
     let left_out: Vec<String> = [
         (too_large, "with over 1 MiB"),
         (kafka_only, "with a key or headers that only Kafka's clients can write"),
+        (misfits, "with a value that does not fit the schema"),
     ]
     .into_iter()
     .filter(|(keys, _)| *keys > 0)

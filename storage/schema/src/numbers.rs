@@ -34,7 +34,10 @@ fn after_string(text: &str) -> &str {
 
 fn is_exact(number: &str) -> bool {
     let is_integer = number.parse::<i64>().is_ok() || number.parse::<u64>().is_ok();
-    let survives = |float: f64| digits(&format!("{float:e}")) == digits(number);
+    // The shortest spelling of a float such as 2^64 has fewer digits than the exact one.
+    let survives = |float: f64| {
+        digits(&format!("{float:e}")) == digits(number) || format!("{float:.0}") == number
+    };
     is_integer || number.parse().is_ok_and(survives)
 }
 

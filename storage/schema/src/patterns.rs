@@ -11,7 +11,7 @@ const BACKTRACKS_MAX: usize = 1000;
 /// The most bytes of one compiled pattern, and of its cache.
 const COMPILED_SIZE_MAX: usize = 256 << 10;
 /// The least cost of a match that may backtrack, in steps.
-const BACKTRACKING_STEPS: u64 = 256;
+const BACKTRACKING_STEPS: u64 = 128;
 
 pub(crate) fn options() -> PatternOptions<FancyRegex> {
     PatternOptions::fancy_regex()
@@ -25,7 +25,16 @@ pub(crate) fn options() -> PatternOptions<FancyRegex> {
 pub(crate) struct PatternCost {
     /// How many characters of the pattern may be compared with one byte of the text.
     width: u64,
-    may_backtrack: bool,
+    lookarounds: Lookarounds,
+}
+
+/// How often the lookarounds of a pattern may be tried in one match.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Lookarounds {
+    Never,
+    /// Each is at a fixed place, as at the start of `^(?=.*\d).{8,}$`.
+    Once,
+    AtAnyByte,
 }
 
 impl PatternCost {
@@ -33,23 +42,24 @@ impl PatternCost {
         let shown = &pattern[..pattern.floor_char_boundary(100)];
         let tree = Expr::parse_tree(pattern)
             .map_err(|error| format!("the pattern {shown:?} is invalid: {error}"))?;
-        let mut scan = Scan { is_ambiguous: !is_anchored(&tree.expr), may_backtrack: false };
+        let mut scan =
+            Scan { is_ambiguous: !is_anchored(&tree.expr), lookarounds: Lookarounds::Never };
         let width = scan.width(&tree.expr).ok_or_else(|| {
             format!("the pattern {shown:?} needs unbounded backtracking, as backreferences do")
         })?;
-        Ok(Self { width: width.max(1), may_backtrack: scan.may_backtrack })
+        Ok(Self { width: width.max(1), lookarounds: scan.lookarounds })
     }
 
     /// The steps for a text of this many bytes.
     pub(crate) fn steps(self, size: usize) -> u64 {
         let comparisons = self.width.saturating_mul(size as u64);
-        if self.may_backtrack {
-            // Each byte may begin a lookaround that reads the rest of the text.
-            let rereads = (size as u64).saturating_pow(2) / 4;
-            BACKTRACKING_STEPS.saturating_add(comparisons / 4).saturating_add(rereads)
-        } else {
-            4 + comparisons / 4
-        }
+        let overhead = match self.lookarounds {
+            Lookarounds::Never => 4,
+            Lookarounds::Once => BACKTRACKING_STEPS,
+            // Each try may read the rest of the text.
+            Lookarounds::AtAnyByte => BACKTRACKING_STEPS + (size as u64).saturating_pow(2) / 4,
+        };
+        overhead.saturating_add(comparisons / 4)
     }
 }
 
@@ -68,7 +78,7 @@ struct Scan {
     /// Whether the pattern so far matches texts of different lengths. Until it does, each byte of the
     /// text meets only a fixed place in the pattern, which is as good as free.
     is_ambiguous: bool,
-    may_backtrack: bool,
+    lookarounds: Lookarounds,
 }
 
 impl Scan {
@@ -85,8 +95,13 @@ impl Scan {
                 .try_fold(0_u64, |sum, part| Some(sum.saturating_add(self.width(part)?))),
             Expr::Group(inner) => self.width(inner),
             Expr::LookAround(inner, _) => {
-                self.may_backtrack = true;
-                self.width(inner)
+                let was_ambiguous = self.is_ambiguous;
+                let tries = if was_ambiguous { Lookarounds::AtAnyByte } else { Lookarounds::Once };
+                self.lookarounds = self.lookarounds.max(tries);
+                let width = self.width(inner);
+                // A lookaround consumes nothing.
+                self.is_ambiguous = was_ambiguous;
+                width
             }
             &Expr::Repeat { ref child, lo, hi, .. } => {
                 // A first repetition of one character, as in `^.{1,500}$`, is at one place at a time.

@@ -93,7 +93,7 @@ fn a_schema_that_could_reach_out_run_long_or_mislead_is_refused() {
         let error = Schema::parse(&text).unwrap_err().to_string();
         assert!(error.contains(reason), "{error}");
     }
-    let exact = r#"{"maximum":3.4028234663852886e38,"minimum":-9223372036854775807,"title":"1.00000000000000000001"}"#;
+    let exact = r#"{"maximum":3.4028234663852886e38,"minimum":-9223372036854775807,"const":18446744073709551616,"title":"1.00000000000000000001"}"#;
     Schema::parse(exact).unwrap();
 }
 
@@ -202,6 +202,19 @@ fn an_inferred_schema_fits_its_values_however_many_names_they_have() {
         values.push(json!({"id": 3, "scores": {format!("user-{index}"): 1}, "deep": deep}));
     }
     assert_eq!(infer(&values)["properties"]["scores"], json!({"type": "object"}));
+}
+
+#[test]
+fn the_lookaheads_of_ordinary_patterns_pass_long_texts_and_lists() {
+    let hostname = r"^(?=.{1,253}\.?$)[a-zA-Z0-9](?:[a-zA-Z0-9-]{0,61}[a-zA-Z0-9])?(?:\.[a-zA-Z0-9](?:[-0-9a-zA-Z]{0,61}[0-9a-zA-Z])?)*\.?$";
+    for (pattern, text, count) in [
+        (hostname, "node-17.eu-west.example.com".to_owned(), 500),
+        (hostname, vec!["a".repeat(60); 4].join("."), 1),
+        (r"^(?=.*[A-Z])(?=.*\d).{8,}$", "A1".repeat(5000), 1),
+    ] {
+        let schema = schema(&json!({"items": {"pattern": pattern}}));
+        assert_eq!(schema.check(json!(vec![text; count]).to_string().as_bytes()), Ok(()));
+    }
 }
 
 /// The schemas that make the validator work hardest, each with a value of `size` bytes at most.

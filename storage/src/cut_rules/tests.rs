@@ -456,6 +456,21 @@ fn updates_deep_within_a_value_count_for_each_pass() {
 }
 
 #[test]
+fn checking_the_results_of_updates_counts_as_work_of_the_cut() {
+    let with_schema = |schema: &str| {
+        let schema = Some(starling_schema::Schema::parse(schema).unwrap());
+        let writes =
+            [20, 30].map(|ms| StampedWrite { schema: schema.clone(), ..addition("n", ms) });
+        Fake::new(&[large(300_000, 0)], &[]).cut(&[], &writes).1
+    };
+    let is_unfit = |outcome: &ConditionOutcome, rule| matches!(outcome, ConditionOutcome::Unfit(it) if it.rule == rule);
+    let bounded = with_schema(r#"{"properties":{"n":{"maximum":1}}}"#);
+    assert!(bounded[0] == Taken && is_unfit(&bounded[1], "maximum"), "{bounded:?}");
+    let costly = with_schema(r#"{"properties":{"text":{"pattern":"x[xy]{900}z"}}}"#);
+    assert!(is_unfit(&costly[0], "size") && costly[1] == Postponed, "{costly:?}");
+}
+
+#[test]
 fn conditions_read_no_values() {
     let mut replica = Fake::new(&[large(1 << 20, 0)], &[]);
     let expected = [Expected::Absent, Expected::Revision(3), Expected::Version(stamp(10))];

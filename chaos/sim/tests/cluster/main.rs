@@ -26,6 +26,7 @@ mod retries;
 mod ring;
 #[path = "../runs/mod.rs"]
 mod runs;
+mod schemas;
 mod simulation;
 mod support;
 mod transaction_ids;

@@ -2,6 +2,7 @@
 
 mod bucket;
 mod completeness;
+mod schemas;
 
 use std::collections::BTreeMap;
 use std::fs;

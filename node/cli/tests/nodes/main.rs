@@ -51,6 +51,7 @@ mod retries;
 mod rights;
 mod ring;
 mod rotation;
+mod schemas;
 mod shop;
 mod support;
 mod transactions;

@@ -44,6 +44,10 @@ async fn check_fields(node: &Node, admin: &Client, reader: &str, writer: &str) {
         ("POST /v1/keyspaces/default/erase".to_owned(), [403, 403]),
         ("POST /v1/erasures/hurry".to_owned(), [403, 403]),
         ("GET /v1/erasures".to_owned(), [200, 200]),
+        ("GET /v1/keyspaces/default/schema".to_owned(), [200, 200]),
+        (format!("GET /v1/keyspaces/{entries}/schema"), [403, 403]),
+        ("PUT /v1/keyspaces/default/schema".to_owned(), [403, 403]),
+        ("GET /v1/keyspaces/default/schema/inferred".to_owned(), [200, 403]),
         (format!("GET /v1/keyspaces/{entries}/keys"), [403, 403]),
     ] {
         let found = [

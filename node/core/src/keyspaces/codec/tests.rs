@@ -67,6 +67,9 @@ fn the_page_has_the_keyspaces_with_their_prefixes() {
     let mut all = sample(lifecycle, Some(60_000), Ring::decode(&page::example("Ring prefix")[5..]));
     all.logins = Logins { decided: stamp("2000.2@7"), are_required: true };
     all.note_applied(Fingerprint(9), stamp("2000.2@7"));
+    let contract = StoredContract::decode(page::example("Contracts prefix")[17..].to_vec().into());
+    let known = Keyspace::clone(all.get(DEFAULT_KEYSPACE).unwrap());
+    all.insert(Arc::new(Keyspace { contract: contract.unwrap(), ..known }));
     let rows = page::rows("Keyspaces");
     let parts: Vec<_> = rows.iter().map(|row| row[1].split(['[', ']']).nth(1).unwrap()).collect();
     page::check(&parts, &all.encode());

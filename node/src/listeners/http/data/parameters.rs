@@ -38,12 +38,15 @@ impl FromRequestParts<Data> for Target {
         let client = data.client().await?;
         let keyspace = client.keyspace(text("the keyspace", &keyspace)?);
         let is_keyspace = below.is_empty();
+        let is_schema = below == "schema" && key.is_empty();
         let target = Self { data: data.clone(), client, keyspace, key };
         match parts.method {
             Method::PUT | Method::DELETE if is_keyspace => target.check(Right::Admin)?,
             Method::PUT | Method::DELETE => target.check(Right::Write)?,
             // A batch is not even read without a right. Each operation then needs its own.
             Method::POST => target.check(Right::Read).or_else(|_| target.check(Right::Write))?,
+            // A writer has to know the schema too.
+            _ if is_schema => target.check(Right::Read).or_else(|_| target.check(Right::Write))?,
             _ => target.check(Right::Read)?,
         }
         Ok(target)
