@@ -78,6 +78,7 @@ pub(crate) struct Known {
     pub(crate) contract: Contract,
     id: u64,
     has_key_index: bool,
+    /// How many members are known to have stored it.
     nodes: u32,
 }
 
@@ -134,8 +135,10 @@ impl AlterContract {
         deadline: Option<Deadline>,
     ) -> Result<Option<Cursor>, ContractError> {
         let is_needed = self.checks_values && !self.is_forced && known.has_key_index;
-        let schema =
-            self.schema.as_ref().filter(|it| is_needed && !known.contract.covers(Some(it)));
+        let schema = self
+            .schema
+            .as_ref()
+            .filter(|it| is_needed && !known.contract.has_had_since_last_break(Some(it)));
         let Some(schema) = schema else { return Ok(None) };
         // The cluster compares again. Doing it here saves a scan that would be in vain.
         known.contract.check_successor(Some(schema)).map_err(ContractError::Breaking)?;
@@ -205,7 +208,7 @@ async fn ask(mut call: Call<'_>) -> Result<Known, ClientError> {
     Err(call.unexpected_response(&response))
 }
 
-/// The members that do not have this version, of which `confirmed` are known to have it.
+/// The members that lack this version. Asks nobody if the number of `confirmed` ones says that all have it.
 async fn unconfirmed(keyspace: &Handle, version: u32, confirmed: u32) -> Vec<NodeId> {
     let members: Vec<NodeId> = keyspace.client.routing().members().collect();
     if members.len() <= confirmed as usize {

@@ -4,9 +4,12 @@
 //! on the rules, so none may become looser. That leaves two changes: a description, and a new optional
 //! field. The comparison works on expanded schemas, so the names of definitions do not matter.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Map, Value};
 
 use crate::keywords::{self, Holds};
+use crate::shape::types_of;
 
 type Keywords = Map<String, Value>;
 
@@ -19,7 +22,7 @@ pub(crate) fn check(old: &Value, new: &Value) -> Result<(), String> {
 struct Place {
     /// As in `items[].count`; empty for the whole value.
     field: String,
-    /// Below `not` or `if`, a new field would change which of the old values fit.
+    /// False where a new field would change which of the old values fit, as below `not` or `if`.
     takes_new_fields: bool,
 }
 
@@ -33,6 +36,16 @@ impl Place {
                 _ => Err(self.stricter("it is forbidden")),
             };
         };
+        // This rule applies to the fields that no subschema names, however deep that subschema is.
+        let rest = old.get("unevaluatedProperties").and_then(Value::as_object);
+        if self.takes_new_fields && rest.is_some_and(has_rules) {
+            let place = Self { field: self.field.clone(), takes_new_fields: false };
+            return place.compare_keywords(old, new);
+        }
+        self.compare_keywords(old, new)
+    }
+
+    fn compare_keywords(&self, old: &Keywords, new: &Keywords) -> Result<(), String> {
         self.compare_fields(old, new)?;
         let added = new.keys().filter(|keyword| !old.contains_key(*keyword));
         for keyword in old.keys().chain(added) {
@@ -60,12 +73,12 @@ impl Place {
         if let Some(name) = old_required.iter().find(|name| !new_required.contains(name)) {
             return Err(named(name).looser("it is no longer required"));
         }
-        let had_rule = ["additionalProperties", "unevaluatedProperties", "patternProperties"]
+        let had_rule = ["additionalProperties", "patternProperties"]
             .iter()
             .any(|keyword| old.get(*keyword).and_then(Value::as_object).is_some_and(has_rules));
         match new_fields.keys().find(|name| !old_fields.contains_key(*name)) {
             Some(name) if had_rule || !self.takes_new_fields => {
-                Err(self.member(name).other("it is added where another rule has applied to it"))
+                Err(self.member(name).other("it is added where other rules may depend on it"))
             }
             _ => Ok(()),
         }
@@ -77,7 +90,7 @@ impl Place {
         old: Option<&Value>,
         new: Option<&Value>,
     ) -> Result<(), String> {
-        let inner = self.below(keyword);
+        let inner = self.below(keyword, old);
         let changes = || self.other(&format!("{keyword:?} changes"));
         match (keywords::holds(keyword), old, new) {
             // Leaving these out is the same as allowing anything.
@@ -91,7 +104,13 @@ impl Place {
                 if old.len() != new.len() {
                     return Err(changes());
                 }
-                old.iter().zip(new).try_for_each(|(old, new)| inner.compare(old, new))
+                let [mut old, mut new] = [old, new].map(Vec::from_iter);
+                if keyword != "prefixItems" {
+                    // So `int | str` equals `str | int`.
+                    old.sort_by_key(|schema| types_of(schema));
+                    new.sort_by_key(|schema| types_of(schema));
+                }
+                old.into_iter().zip(new).try_for_each(|(old, new)| inner.compare(old, new))
             }
             (Some(Holds::NamedSchemas), Some(Value::Object(old)), Some(Value::Object(new))) => {
                 if old.len() != new.len() {
@@ -129,10 +148,14 @@ impl Place {
         }
         let is_lower_bound = keyword.starts_with("min") || keyword == "exclusiveMinimum";
         let is_upper_bound = keyword.starts_with("max") || keyword == "exclusiveMaximum";
-        Err(match (is_lower_bound, is_upper_bound, old.as_f64() < new.as_f64()) {
-            (true, _, true) | (_, true, false) => self.stricter(&change()),
-            (false, false, _) => self.other(&change()),
-            _ => self.looser(&change()),
+        if !is_lower_bound && !is_upper_bound {
+            return Err(self.other(&change()));
+        }
+        let has_risen = old.as_f64() < new.as_f64();
+        Err(if has_risen == is_lower_bound {
+            self.stricter(&change())
+        } else {
+            self.looser(&change())
         })
     }
 
@@ -142,7 +165,7 @@ impl Place {
     }
 
     /// Where the subschemas of a keyword apply.
-    fn below(&self, keyword: &str) -> Self {
+    fn below(&self, keyword: &str, old: Option<&Value>) -> Self {
         let field = match keyword {
             "items" | "prefixItems" | "contains" | "unevaluatedItems" => {
                 format!("{}[]", self.field)
@@ -152,7 +175,9 @@ impl Place {
             }
             _ => self.field.clone(),
         };
-        let is_condition = matches!(keyword, "not" | "if" | "contains");
+        // With a new field, a value could fit two alternatives, and so break `oneOf`.
+        let may_overlap = keyword == "oneOf" && !exclude_each_other(members(old));
+        let is_condition = may_overlap || matches!(keyword, "not" | "if" | "contains");
         Self { field, takes_new_fields: self.takes_new_fields && !is_condition }
     }
 
@@ -179,6 +204,26 @@ impl Place {
 /// The keywords of a subschema; `None` for the one that allows nothing.
 fn keywords_of<'a>(schema: &'a Value, empty: &'a Keywords) -> Option<&'a Keywords> {
     if *schema == Value::Bool(true) { Some(empty) } else { schema.as_object() }
+}
+
+/// Whether at most one of these alternatives takes any given object, because a required field has
+/// other constants in each.
+fn exclude_each_other(alternatives: &[Value]) -> bool {
+    let takes_objects = |schema: &&Value| {
+        let types = types_of(schema);
+        types.is_empty() || types.contains(&"object")
+    };
+    let objects: Vec<&Value> = alternatives.iter().filter(takes_objects).collect();
+    let [first, _, ..] = objects[..] else { return true };
+    members(first.get("required")).iter().any(|name| {
+        let mut seen = BTreeSet::new();
+        objects.iter().all(|schema| {
+            let field = &schema["properties"][name.as_str().unwrap_or_default()];
+            let tags = field.get("const").map_or(members(field.get("enum")), std::slice::from_ref);
+            let is_required = members(schema.get("required")).contains(name);
+            is_required && !tags.is_empty() && tags.iter().all(|tag| seen.insert(tag.to_string()))
+        })
+    })
 }
 
 fn has_rules(schema: &Keywords) -> bool {

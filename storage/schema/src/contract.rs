@@ -52,11 +52,14 @@ pub struct SchemaVersion {
 }
 
 impl Contract {
-    /// The schema that writes must fit.
+    /// The schema that writes must fit. `None` if there is none, or if only a later release can read it.
     pub fn schema(&self) -> Option<&Schema> {
-        // A text that this release cannot read must not let all values in.
-        let parse = |text| Schema::parse(text).or_else(|_| Schema::parse("false")).ok();
-        self.schema.get_or_init(|| parse(self.versions.last()?.text.as_deref()?)).as_ref()
+        self.schema.get_or_init(|| Schema::parse(self.text()?).ok()).as_ref()
+    }
+
+    /// The JSON of the schema that writes must fit.
+    pub fn text(&self) -> Option<&str> {
+        self.versions.last()?.text.as_deref()
     }
 
     /// The number of the newest version; 0 if the keyspace has never had a schema.
@@ -73,8 +76,8 @@ impl Contract {
     /// the current one only extends. So a program can set its schema at each start, even after a
     /// newer program has added a field.
     #[doc(hidden)] // for nodes
-    pub fn covers(&self, schema: Option<&Schema>) -> bool {
-        let Some(schema) = schema else { return self.schema().is_none() };
+    pub fn has_had_since_last_break(&self, schema: Option<&Schema>) -> bool {
+        let Some(schema) = schema else { return self.text().is_none() };
         let last_break = self.versions.iter().rposition(|it| it.was_forced).unwrap_or(0);
         self.versions[last_break..].iter().any(|it| it.text.as_deref() == Some(schema.text()))
     }
@@ -96,7 +99,7 @@ impl Contract {
     #[doc(hidden)] // for nodes
     pub fn push(&mut self, schema: Option<Schema>, created_ms: u64, was_forced: bool) {
         let text = schema.as_ref().map(|schema| schema.text().to_owned());
-        if text.as_ref() != self.versions.last().and_then(|it| it.text.as_ref()) {
+        if text.as_deref() != self.text() {
             let number = self.version().saturating_add(1);
             self.versions.push(SchemaVersion { number, created_ms, was_forced, text });
             self.schema = schema.into();
@@ -198,13 +201,20 @@ mod tests {
     #[test]
     fn a_contract_covers_the_versions_since_its_last_break() {
         let mut contract = Contract::default();
-        assert!(contract.covers(None) && !contract.covers(Some(&schema(1))));
+        assert!(
+            contract.has_had_since_last_break(None)
+                && !contract.has_had_since_last_break(Some(&schema(1)))
+        );
         for (fields, was_forced) in [(3, false), (1, true), (2, false), (2, true)] {
             contract.push(Some(schema(fields)), 7, was_forced);
         }
         assert_eq!(contract.version(), 3);
-        let covered = [1, 2, 3].map(|fields| contract.covers(Some(&schema(fields))));
-        assert_eq!((covered, contract.covers(None)), ([true, true, false], false));
+        let covered =
+            [1, 2, 3].map(|fields| contract.has_had_since_last_break(Some(&schema(fields))));
+        assert_eq!(
+            (covered, contract.has_had_since_last_break(None)),
+            ([true, true, false], false)
+        );
     }
 
     #[test]

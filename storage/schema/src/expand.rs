@@ -16,6 +16,7 @@ const DATA_SIZE_MAX: usize = 256 << 10;
 /// How deep subschemas and references may be nested.
 const DEPTH_MAX: usize = 48;
 const DRAFT: &str = "json-schema.org/draft/2020-12/schema";
+const TYPES: [&str; 7] = ["object", "array", "string", "number", "integer", "boolean", "null"];
 /// Keywords that a schema may consist of without limiting its values.
 const ANNOTATIONS: [&str; 6] = ["$schema", "$id", "$comment", "$defs", "title", "description"];
 
@@ -130,6 +131,12 @@ fn check_keyword(keyword: &str, value: &Value, depth: usize) -> Result<(), Strin
     match keyword {
         "$schema" if !is_this_draft() => Err(format!("\"$schema\" must be \"https://{DRAFT}\"")),
         "$id" if depth > 0 => Err("only the whole schema may have an \"$id\"".into()),
+        "type" if value.as_str().is_some_and(|name| !TYPES.contains(&name)) => {
+            Err(format!("\"type\" must be one of {}", TYPES.join(", ")))
+        }
+        "format" if let Some(meant) = value.as_str().and_then(formats::meant_by) => {
+            Err(format!("the format {value} would have no effect: write {meant:?}"))
+        }
         _ if keywords::holds(keyword).is_some() => Ok(()),
         _ => match keywords::advice_for(keyword) {
             Some(advice) => Err(format!("the keyword {keyword:?} would have no effect: {advice}")),

@@ -8,6 +8,19 @@ use starling_event::Violation;
 
 type Errors = [ValidationError<'static>];
 
+/// The violation of a value that the parser has refused.
+pub(crate) fn unreadable(error: &serde_json::Error) -> Violation {
+    // Only the parser's message tells its limits from bad syntax.
+    let problem = match error.to_string() {
+        text if text.starts_with("recursion limit") => "is nested more than 127 levels deep",
+        text if text.starts_with("number out of range") => {
+            "has a number that is too large for a float"
+        }
+        _ => "is not JSON",
+    };
+    Violation::new("", "json", problem)
+}
+
 pub(crate) fn too_much_work() -> Violation {
     let problem = "would take too long to check: split it, or simplify the schema's alternatives and patterns";
     Violation::new("", "size", problem)
@@ -63,7 +76,7 @@ fn error_of_intended_alternative<'a>(
             _ => None,
         })
     };
-    let has_tag = |errors: &&'a Errors| {
+    let has_no_wrong_tag = |errors: &&'a Errors| {
         let is_member = |it: &ValidationError<'_>| it.instance_path().iter().count() == depth + 1;
         !errors.iter().any(|it| matches!(it.kind(), Broken::Constant { .. }) && is_member(it))
     };
@@ -74,7 +87,7 @@ fn error_of_intended_alternative<'a>(
         candidates.retain(|errors| wanted_type(errors).is_none());
     }
     if candidates.len() > 1 {
-        candidates.retain(has_tag);
+        candidates.retain(has_no_wrong_tag);
     }
     if let [errors] = candidates[..] { errors.first() } else { None }
 }

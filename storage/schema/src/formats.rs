@@ -1,6 +1,6 @@
 //! The formats of strings that are checked. All other formats are ignored, as the standard allows.
 //!
-//! The checks accept whatever Pydantic and Zod accept under these names, which is more than the
+//! The checks accept whatever Pydantic and Zod write under these names, which is more than the
 //! standard's grammars do. In particular, a time needs no offset and no seconds.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -20,6 +20,12 @@ pub(crate) const CHECKED: [(&str, Check); 8] = [
 
 pub(crate) fn is_checked(format: &str) -> bool {
     CHECKED.iter().any(|(name, _)| *name == format)
+}
+
+/// The format that is checked and that this one is a misspelling of.
+pub(crate) fn meant_by(format: &str) -> Option<&'static str> {
+    let mut names = CHECKED.into_iter().map(|(name, _)| name);
+    names.find(|name| *name != format && crate::keywords::is_misspelling(format, name))
 }
 
 /// In the layout, `0` stands for a decimal digit and `x` for a hexadecimal one.
@@ -55,7 +61,9 @@ fn is_time(text: &str) -> bool {
             && clock.split(':').zip(["23", "59", "60"]).all(|(part, most)| part <= most)
     };
     let is_offset = matches!(offset, "" | "Z" | "z")
-        || offset.strip_prefix(['+', '-']).is_some_and(|it| is_clock(it) || has_layout(it, "0000"));
+        || offset
+            .strip_prefix(['+', '-'])
+            .is_some_and(|it| is_clock(it) || has_layout(it, "0000") || has_layout(it, "00"));
     let is_fraction = !fraction.is_empty() && fraction.bytes().all(|it| it.is_ascii_digit());
     is_clock(clock) && is_fraction && is_offset
 }

@@ -14,7 +14,9 @@ use crate::shape::type_of;
 
 /// An object whose values have more different names than this is a map, whose names are data.
 const FIELDS_OF_OBJECT_MAX: usize = 200;
-/// How many fields a proposal may have at all depths, counting those that were later taken for data.
+/// The same once the proposal is full, as it soon is if the members of a map are objects.
+const FIELDS_IF_CROWDED_MAX: usize = 8;
+/// How many fields a proposal may have at all depths.
 const FIELDS_MAX: usize = 350;
 const NAME_SIZE_MAX: usize = 48;
 const DEPTH_MAX: usize = 8;
@@ -88,7 +90,13 @@ impl Seen {
     fn add_member(&mut self, name: &str, member: &Value, parts: &mut usize, depth: usize) {
         if !self.fields.contains_key(name) {
             let is_field = name.len() <= NAME_SIZE_MAX && !name.contains(char::is_control);
-            if FIELDS_OF_OBJECT_MAX <= self.fields.len() {
+            let most = if FIELDS_MAX <= *parts && self.has_members_alike() {
+                FIELDS_IF_CROWDED_MAX
+            } else {
+                FIELDS_OF_OBJECT_MAX
+            };
+            if most <= self.fields.len() {
+                *parts -= self.fields.values().map(|(_, field)| field.parts()).sum::<usize>();
                 self.fields.clear();
                 self.has_overflowed = true;
             }
@@ -100,6 +108,18 @@ impl Seen {
         if let Some((_, field)) = self.fields.get_mut(name) {
             field.add(member, parts, depth + 1);
         }
+    }
+
+    /// Whether all members have the same types, as those of a map do.
+    fn has_members_alike(&self) -> bool {
+        let mut types = self.fields.values().map(|(_, field)| &field.types);
+        types.next().is_some_and(|first| types.all(|other| other == first))
+    }
+
+    /// The number of parts that this one counts for, with those within it.
+    fn parts(&self) -> usize {
+        let fields = self.fields.values().map(|(_, field)| field);
+        1 + fields.chain(self.items.as_deref()).map(Self::parts).sum::<usize>()
     }
 
     /// Whether a new part may be noted here. A refusal is final, because a part that was noted later

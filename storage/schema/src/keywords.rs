@@ -76,10 +76,24 @@ pub(crate) fn advice_for(keyword: &str) -> Option<String> {
         "dependencies" => "write \"dependentRequired\" or \"dependentSchemas\"",
         "$dynamicRef" | "$recursiveRef" => "write \"$ref\"",
         _ => {
-            let letters = keyword.replace(['_', '-'], "");
-            let (meant, _) = all().find(|(name, _)| name.eq_ignore_ascii_case(&letters))?;
+            let (meant, _) = all().find(|(name, _)| is_misspelling(keyword, name))?;
             return Some(format!("write {meant:?}"));
         }
     };
     Some(advice.to_owned())
+}
+
+/// Whether `word` is `name` in another case or with other separators. A long name may also lack a letter,
+/// or have two letters swapped.
+pub(crate) fn is_misspelling(word: &str, name: &str) -> bool {
+    let [word, name] =
+        [word, name].map(|it| it.replace(['_', '-'], "").to_ascii_lowercase().into_bytes());
+    let same = word.iter().zip(&name).take_while(|(left, right)| left == right).count();
+    let is_long = name.len() >= 8;
+    match (&word[same..], &name[same..]) {
+        ([], []) => true,
+        (rest, [_, name_rest @ ..]) if rest == name_rest => is_long,
+        ([a, b, rest @ ..], [c, d, name_rest @ ..]) => is_long && (a, b, rest) == (d, c, name_rest),
+        _ => false,
+    }
 }

@@ -17,7 +17,7 @@
 //!
 //! - A schema never loads a file or an address.
 //! - The work to check a value is bounded by the value's size, and by [`WORK_MAX`].
-//! - A violation never quotes the value.
+//! - A violation quotes nothing of the value but the names that lead to the field.
 
 mod compare;
 mod contract;
@@ -118,18 +118,17 @@ impl Schema {
         self.check_counting(value, &mut 0)
     }
 
-    /// As [`Self::check`], and adds the work to `total`. That is at most [`WORK_MAX`].
+    /// As [`Self::check`], and adds this check's steps, at most [`WORK_MAX`], to `total`.
     ///
     /// # Errors
     /// The same as for [`Self::check`].
     #[doc(hidden)] // for nodes
     pub fn check_counting(&self, value: &[u8], total: &mut u64) -> Result<(), Violation> {
-        let document =
-            JsonText::parse(value).map_err(|_| Violation::new("", "json", "is not JSON"))?;
+        let document = JsonText::parse(value).map_err(|error| explain::unreadable(&error))?;
         let mut work = Work::allowed_for(value.len());
-        let is_affordable = work.add(&self.0.costs, &document.root());
+        let is_affordable = work.add(&self.0.costs, &document.root()).is_some();
         *total += work.steps();
-        if is_affordable.is_none() {
+        if !is_affordable {
             return Err(explain::too_much_work());
         }
         if self.0.validator.is_valid(document.root()) {

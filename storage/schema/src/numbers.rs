@@ -23,6 +23,7 @@ pub(crate) fn check(text: &str) -> Result<(), String> {
 
 /// What follows the string that the text begins with.
 fn after_string(text: &str) -> &str {
+    // Treating the opening quote as escaped skips it.
     let mut is_escaped = true;
     let end = text.bytes().position(|byte| {
         let ends = byte == b'"' && !is_escaped;

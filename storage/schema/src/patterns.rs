@@ -73,6 +73,24 @@ fn is_anchored(expr: &Expr) -> bool {
     }
 }
 
+/// The number of characters that an expression matches, if that is always the same.
+fn fixed_length(expr: &Expr) -> Option<usize> {
+    match expr {
+        Expr::Empty | Expr::Assertion(_) | Expr::LookAround(..) => Some(0),
+        Expr::Any { .. } | Expr::Literal { .. } | Expr::Delegate { .. } => Some(1),
+        Expr::Concat(parts) => {
+            parts.iter().try_fold(0_usize, |sum, it| sum.checked_add(fixed_length(it)?))
+        }
+        Expr::Alt(choices) => {
+            let mut lengths = choices.iter().map(fixed_length);
+            lengths.next()?.filter(|first| lengths.all(|other| other == Some(*first)))
+        }
+        Expr::Group(inner) => fixed_length(inner),
+        Expr::Repeat { child, lo, hi, .. } if lo == hi => fixed_length(child)?.checked_mul(*lo),
+        _ => None,
+    }
+}
+
 /// A pass over a pattern from left to right.
 struct Scan {
     /// Whether the pattern so far matches texts of different lengths. Until it does, each byte of the
@@ -90,9 +108,12 @@ impl Scan {
             Expr::Any { .. } | Expr::Literal { .. } | Expr::Delegate { .. } => {
                 Some(self.is_ambiguous.into())
             }
-            Expr::Concat(parts) | Expr::Alt(parts) => parts
-                .iter()
-                .try_fold(0_u64, |sum, part| Some(sum.saturating_add(self.width(part)?))),
+            Expr::Concat(parts) | Expr::Alt(parts) => {
+                let add = |sum: u64, part| Some(sum.saturating_add(self.width(part)?));
+                let width = parts.iter().try_fold(0, add);
+                self.is_ambiguous |= fixed_length(expr).is_none();
+                width
+            }
             Expr::Group(inner) => self.width(inner),
             Expr::LookAround(inner, _) => {
                 let was_ambiguous = self.is_ambiguous;
@@ -110,7 +131,7 @@ impl Scan {
                         **child,
                         Expr::Any { .. } | Expr::Literal { .. } | Expr::Delegate { .. }
                     );
-                self.is_ambiguous |= lo != hi;
+                self.is_ambiguous |= fixed_length(expr).is_none();
                 let copies = if is_first {
                     1
                 } else if hi == usize::MAX {

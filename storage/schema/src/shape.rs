@@ -1,7 +1,8 @@
 //! [`Shape`]: the fields of a schema and their types, without its other rules.
 //!
-//! Invariant: every value that fits the schema has its shape. Where the schema allows several
-//! types, the shape says [`Kind::Any`].
+//! Where the schema allows several types, the shape says [`Kind::Any`]. Alternatives that are all objects
+//! become one object with the fields of all. So a value that fits may still have another type in a field
+//! that only some alternatives name.
 
 use serde_json::Value;
 
@@ -79,8 +80,7 @@ impl Shape {
         fields.iter().find(|field| field.name == name)
     }
 
-    /// Whether the schema says what is at the start of this path of names, and the path is not among
-    /// that. The path leads through arrays.
+    /// Whether the schema lists the fields at this path of names, but not this one. Arrays are looked through.
     pub fn lacks(&self, path: &[&str]) -> bool {
         let [name, rest @ ..] = path else { return false };
         match &self.kind {
@@ -102,7 +102,9 @@ impl Shape {
 
     fn of_own_keywords(schema: &Value) -> Self {
         let mut types = types_of(schema);
-        let is_nullable = types.is_empty() || types.contains(&"null");
+        let options = list_of(schema, "enum");
+        let is_nullable = (types.is_empty() || types.contains(&"null"))
+            && (options.is_empty() || options.contains(&Value::Null));
         types.retain(|name| *name != "null");
         let shape_of = |keyword| Box::new(schema.get(keyword).map_or(Self::ANY, Self::of));
         let has = |keyword| schema.get(keyword).is_some();
@@ -122,7 +124,7 @@ impl Shape {
         Self { kind, is_nullable, description: text_of(schema, "description") }
     }
 
-    /// The shape of the values that fit any of these schemas; `None` without any but `null`.
+    /// The shape of the values that fit any of these schemas; `None` if there are none other than `null`.
     fn of_any(alternatives: &[Value]) -> Option<Self> {
         let is_null = |schema: &&Value| types_of(schema) == ["null"];
         let others = alternatives.iter().filter(|schema| !is_null(schema));
@@ -138,13 +140,13 @@ impl Shape {
             (Kind::String { .. }, Kind::String { .. }) => Kind::String { format: None },
             (Kind::Array(own), Kind::Array(others)) => Kind::Array(Box::new(own.union(*others))),
             (Kind::Object(mut own), Kind::Object(mut others)) => {
-                let [in_own, in_others] = [&own, &others].map(|fields| {
+                let [required_in_own, required_in_others] = [&own, &others].map(|fields| {
                     let required = fields.iter().filter(|field| field.is_required);
                     required.map(|field| field.name.clone()).collect::<Vec<_>>()
                 });
                 for field in own.iter_mut().chain(&mut others) {
-                    field.is_required =
-                        in_own.contains(&field.name) && in_others.contains(&field.name);
+                    field.is_required = required_in_own.contains(&field.name)
+                        && required_in_others.contains(&field.name);
                 }
                 Kind::Object(merge_fields(own, others, Self::union))
             }
@@ -238,7 +240,7 @@ fn fields_of(schema: &Value) -> Vec<Field> {
 }
 
 /// The sorted names of the types that a schema's own keywords allow. Empty if they allow all.
-fn types_of(schema: &Value) -> Vec<&str> {
+pub(crate) fn types_of(schema: &Value) -> Vec<&str> {
     let mut types: Vec<&str> = match (schema.get("type"), schema.get("const")) {
         (Some(Value::String(name)), _) => vec![name],
         (Some(Value::Array(names)), _) => names.iter().filter_map(Value::as_str).collect(),

@@ -35,6 +35,7 @@ fn a_violation_names_the_field_and_the_rule_but_not_the_value() {
         r#"{"state":"new","items":null,"other":1,"mail":"a.b@c"}"#,
         r#"{"state":"paid","items":[{"sku":"AB1","count":2.0}],"paid":{"by":"cash","change":19.99}}"#,
         r#"{"state":"new","at":"2024-02-29T10:00:00.5"}"#,
+        r#"{"state":"new","at":"2024-02-29 10:00:00+00"}"#,
         r#"{"state":"new","at":"2024-02-29T10:00+01:00"}"#,
     ] {
         assert_eq!(schema.check(fitting.as_bytes()), Ok(()), "{fitting}");
@@ -61,6 +62,13 @@ fn a_violation_names_the_field_and_the_rule_but_not_the_value() {
 }
 
 #[test]
+fn the_limits_of_the_parser_are_named() {
+    let problem = |value: &str| schema(&json!(true)).check(value.as_bytes()).unwrap_err().problem;
+    assert!(problem(&("[".repeat(128) + &"]".repeat(128))).contains("127 levels"));
+    assert!(problem("1e999").contains("too large"));
+}
+
+#[test]
 fn a_schema_that_could_reach_out_run_long_or_mislead_is_refused() {
     let doubling = (0..20).map(|level| {
         let next = json!({"$ref": format!("#/$defs/d{}", level + 1)});
@@ -84,7 +92,11 @@ fn a_schema_that_could_reach_out_run_long_or_mislead_is_refused() {
         (json!({"$schema": "http://json-schema.org/draft-04/schema#"}).to_string(), "2020-12"),
         (json!({"type": "string", "nullable": true}).to_string(), "no effect"),
         (json!({"type": "string", "max_length": 3}).to_string(), "maxLength"),
-        (json!({"type": "record", "fields": []}).to_string(), "#/type"),
+        (json!({"type": "record", "fields": []}).to_string(), "must be one of object"),
+        (json!({"type": "object", "requried": ["a"]}).to_string(), "write \"required\""),
+        (json!({"type": "object", "propertes": {}}).to_string(), "write \"properties\""),
+        (json!({"format": "datetime"}).to_string(), "write \"date-time\""),
+        (json!({"minimum": "1"}).to_string(), "#/minimum"),
         (json!({"name": "string"}).to_string(), "no rule"),
         (json!({"description": "a".repeat(SCHEMA_SIZE_MAX)}).to_string(), "64 KiB"),
         (r#"{"title":"\"1","maximum":100000000000000000001}"#.to_owned(), "more digits"),
@@ -144,8 +156,24 @@ fn only_descriptions_and_optional_fields_can_change() {
         let error = changed(pointer, keyword, value).unwrap_err();
         assert!(error.contains(reason), "{error}");
     }
+    let union = |types: [&str; 2]| schema(&json!({"anyOf": types.map(|it| json!({"type": it}))}));
+    assert_eq!(union(["integer", "string"]).check_successor(&union(["string", "integer"])), Ok(()));
     let negated = |fields: Value| schema(&json!({"not": {"properties": fields}}));
     assert!(negated(json!({})).check_successor(&negated(json!({"a": false}))).is_err());
+}
+
+#[test]
+fn no_field_is_added_where_it_would_change_the_meaning_of_old_values() {
+    let untagged = |fields: Value| {
+        let other = json!({"properties": {"b": {}}, "required": ["b"]});
+        json!({"oneOf": [{"properties": fields, "additionalProperties": false}, other]})
+    };
+    let with_rest = |fields: Value| json!({"allOf": [{"properties": fields}], "unevaluatedProperties": {"type": "string"}});
+    for build in [untagged, with_rest] {
+        let [old, new] = [json!({"a": {}}), json!({"a": {}, "b": {"type": "integer"}})]
+            .map(|it| schema(&build(it)));
+        assert!(old.check_successor(&new).unwrap_err().contains("other rules may depend"));
+    }
 }
 
 #[test]
@@ -197,6 +225,12 @@ fn an_inferred_schema_fits_its_values_however_many_names_they_have() {
     assert_eq!(proposal["properties"]["price"], json!({"type": "number"}));
     assert_eq!(proposal["properties"]["at"], json!({"type": "string", "format": "date"}));
     assert_eq!(proposal["properties"]["note"], json!({"type": ["null", "string"]}));
+    let users: Value = (0..300).map(|it| (format!("user-{it}"), json!({"n": 1}))).collect();
+    let proposal = infer(&[json!({"users": users, "last": 1})]);
+    assert_eq!(
+        proposal["properties"],
+        json!({"users": {"type": "object"}, "last": {"type": "integer"}})
+    );
     for index in 0..1000 {
         let deep = (0..20).fold(json!(index), |inner, _| json!({"a": [inner]}));
         values.push(json!({"id": 3, "scores": {format!("user-{index}"): 1}, "deep": deep}));
@@ -235,6 +269,7 @@ fn costly(size: usize) -> Vec<(Value, String)> {
         (json!({"items": {"enum": (0..9000).collect::<Vec<_>>()}}), list("8999")),
         (json!({"allOf": many(2000, json!({"minLength": 900_000}))}), text(b"ab")),
         (json!({"pattern": "a[ab]{900}c"}), text(b"ab")),
+        (json!({"pattern": "^(?:[ab]|[ab][ab]){300}c"}), text(b"ab")),
         (json!({"pattern": "^(?:(?=.*c|.*$).)*$"}), text(b"ab")),
         (json!({"required": names}), members.to_string()),
         (unevaluated, members.to_string()),

@@ -9,12 +9,12 @@ use starling_sim::Script;
 use starling_storage::RequestId;
 use starling_wire::{
     Action, BREAKING_CHANGE, Condition, ContractRequest, ContractResponse, ErrorCode, Expectation,
-    KeyEvents, Level, NewEvent, Operator, Request, Response, SchemaChange, StepOperation,
+    Header, KeyEvents, Level, NewEvent, Operator, Request, Response, SchemaChange, StepOperation,
     UpdateRequest, UpdateStep, WireAttributes,
 };
 
 use crate::support::{code, get, payload, settings, write, write_if, written};
-use crate::transactions::{BOOKS, add_one, bank, in_both, snapshot};
+use crate::transactions::{BOOKS, add_one, bank, in_both, snapshot, step};
 
 const FITS: &[u8] = br#"{"n":1}"#;
 const TOO_LARGE: &[u8] = br#"{"n":4}"#;
@@ -145,6 +145,52 @@ fn a_transaction_with_a_step_that_does_not_fit_changes_nothing_and_leaves_no_loc
 }
 
 #[test]
+fn a_repeated_write_that_does_not_fit_is_refused_only_if_it_has_not_happened() {
+    let writes = |key: &[u8]| {
+        let events = || vec![put_event(FITS), put_event(TOO_LARGE)].into();
+        let appended = [key, b"-appended"].concat().into();
+        let keys =
+            vec![KeyEvents { key: appended, expected: Expectation::Any, events: events() }].into();
+        let steps = BOOKS.map(|book| step(book, key, StepOperation::Write(events())));
+        let alone = step(BOOKS[1], &[key, b"-alone"].concat(), StepOperation::Write(events()));
+        [
+            write("default", key, Some(TOO_LARGE), Level::Quorum),
+            write_if(&[key, b"-if"].concat(), TOO_LARGE, Condition::Absent),
+            Request::Append { keyspace: "default".into(), keys },
+            Request::Transaction { steps: steps.to_vec().into() },
+            Request::Transaction { steps: vec![alone].into() },
+        ]
+    };
+    let ask = |world: &mut Script, node, header, request| {
+        let pending = world.send(node, header, request);
+        world.wait(pending)
+    };
+    let mut world = bank(2);
+    let happened = writes(b"old").map(|request| {
+        let header = world.header(10_000);
+        let answer = ask(&mut world, 1, header, request.clone());
+        assert!(!matches!(answer, Response::Error(_)), "{answer:?}");
+        (header, request)
+    });
+    for keyspace in ["default", BOOKS[1]] {
+        version(set(&mut world, 1, keyspace, &schema("")));
+    }
+    for node in 1..=3 {
+        for (header, request) in happened.clone() {
+            let answer = ask(&mut world, node, Header { attempt: 1, ..header }, request);
+            assert!(!matches!(answer, Response::Error(_)) && !answer.is_conflict(), "{answer:?}");
+        }
+        for request in writes(b"new") {
+            let header = Header { attempt: 1, ..world.header(10_000) };
+            assert_too_large(&message(ask(&mut world, node, header, request)));
+        }
+    }
+    for key in [&b"new"[..], b"new-if", b"new-appended"] {
+        assert_eq!(get(&mut world, 1, key, Level::All), Ok(None));
+    }
+}
+
+#[test]
 fn a_node_that_was_away_takes_old_values_and_then_enforces_the_schema() {
     let mut world = Script::new(2, 3);
     world.crash(3);
@@ -187,7 +233,7 @@ fn a_retry_of_a_forced_change_does_not_undo_a_later_one() {
     let pending = world.send(1, header, first.clone());
     version(world.wait(pending));
     version(world.ask(2, alter(&world, "default", &schema(""), true)));
-    let pending = world.send(3, starling_wire::Header { attempt: 1, ..header }, first);
+    let pending = world.send(3, Header { attempt: 1, ..header }, first);
     assert_eq!(version(world.wait(pending)).0, 2);
 }
 

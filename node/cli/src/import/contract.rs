@@ -26,7 +26,7 @@ impl Exported {
         Ok(Self { schema, owner: head.owner.clone() })
     }
 
-    /// Gives a keyspace those of the two that the user has not chosen for it.
+    /// Sets the schema and the owner of the export, each only if the keyspace has none.
     pub(super) async fn hand_to(self, out: Out, keyspace: &Keyspace) -> Result<(), ClientError> {
         if self.schema.is_none() && self.owner.is_none() {
             return Ok(());

@@ -191,7 +191,7 @@ async fn set(client: &Client, out: Out, args: SetArgs) -> Result<(), Failure> {
             let lines: String =
                 misfits.iter().map(|it| "  ".to_owned() + &misfit_line(it)).collect();
             Err(Failure::Schema(format!(
-                "the schema was not set, because stored values do not fit it:\n{lines}`starling schema check` lists them all. Correct them, or add --no-check to leave them as they are"
+                "the schema was not set, because stored values do not fit it:\n{lines}`starling schema check {keyspace} FILE` lists them all. Correct them, or add --no-check to leave them as they are"
             )))
         }
         Err(error) => Err(ClientError::from(error).into()),

@@ -13,7 +13,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use starling_clock::Stamp;
 use starling_event::{Action, Event};
-use starling_schema::{Contract, Schema};
+use starling_schema::{Contract, Schema, Violation};
 use starling_storage::batch::Batch;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -89,12 +89,28 @@ impl Keyspace {
     /// The schema that new values must fit.
     pub fn schema(&self) -> Option<&Schema> {
         let contract = Some(&self.contract).filter(|it| it.version != 0)?;
-        contract.schema.get_or_init(|| contract.open().schema().cloned()).as_ref()
+        // A text that this release cannot read must not let all values in.
+        let compile = |text: &str| Schema::parse(text).or_else(|_| Schema::parse("false")).ok();
+        contract.schema.get_or_init(|| compile(contract.open().text()?)).as_ref()
     }
 
     /// The number of the schema's newest version; 0 if it has never had one.
     pub fn schema_version(&self) -> u32 {
         self.contract.version
+    }
+
+    /// Checks the events of a client's write. A repeated write may have happened under an earlier schema,
+    /// so it is not refused yet. Its violation is returned instead: the caller must then write nothing,
+    /// and refuse the write unless it finds an earlier attempt.
+    pub(crate) fn check_write(
+        &self,
+        events: &[Event],
+        is_repeated: bool,
+    ) -> Result<Option<Box<Violation>>, Refusal> {
+        match events.iter().try_for_each(|event| self.check_values(event)) {
+            Err(Refusal::Unfit(violation)) if is_repeated => Ok(Some(violation)),
+            result => result.map(|()| None),
+        }
     }
 
     /// Checks a client's event against the schema: the value of a put, or those of a producer's batch.
@@ -157,13 +173,20 @@ fn altered(
 ) -> Result<StoredContract, Refusal> {
     let mut contract = stored.open();
     let is_same_owner = owner.is_none_or(|owner| owner == contract.owner);
-    if let NextSchema::Other(schema) = schema
-        && (is_forced || !contract.covers(schema.as_ref()))
-    {
-        if !is_forced {
-            contract.check_successor(schema.as_ref()).map_err(Refusal::BreakingChange)?;
+    match schema {
+        NextSchema::Same => {}
+        NextSchema::Other(schema) if is_forced => {
+            contract.push(schema.clone(), stamp.time.physical_ms(), true);
         }
-        contract.push(schema.clone(), stamp.time.physical_ms(), is_forced);
+        NextSchema::Other(schema) if schema.as_ref().map(Schema::text) == contract.text() => {}
+        // An older program is starting. The owner that it names is as outdated as its schema.
+        NextSchema::Other(schema) if contract.has_had_since_last_break(schema.as_ref()) => {
+            return Ok(stored.clone());
+        }
+        NextSchema::Other(schema) => {
+            contract.check_successor(schema.as_ref()).map_err(Refusal::BreakingChange)?;
+            contract.push(schema.clone(), stamp.time.physical_ms(), false);
+        }
     }
     if is_same_owner && contract.version() == stored.version {
         return Ok(stored.clone());

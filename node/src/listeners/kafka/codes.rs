@@ -28,6 +28,9 @@ pub(super) fn code_of(error: &WireError) -> Code {
         {
             Code::InvalidRecord
         }
+        ErrorCode::OutOfBounds if error.message.as_str() == starling_event::ParseDueError::TEXT => {
+            Code::InvalidRecord
+        }
         ErrorCode::PayloadTooLarge => Code::MessageTooLarge,
         ErrorCode::ConditionalOnly => Code::PolicyViolation,
         ErrorCode::KeyspaceNameInvalid => Code::InvalidTopic,

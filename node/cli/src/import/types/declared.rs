@@ -8,30 +8,31 @@ use super::Type;
 
 /// What becomes of a cell without a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Vacancy {
+pub(super) enum EmptyCell {
     Null,
     LeftOut,
 }
 
-/// The types and vacancies by column. The default is that of a keyspace without a schema.
+/// The type of each column, and what its empty cells become. The default is that of a keyspace without a schema.
 #[derive(Clone, Debug, Default)]
 pub(in crate::import) struct Declared {
     /// A field that may have several types is not among them.
     pub(super) types: BTreeMap<String, Type>,
     /// A field that needs a value is not among them.
-    pub(super) vacancies: BTreeMap<String, Vacancy>,
+    pub(super) empty_cells: BTreeMap<String, EmptyCell>,
 }
 
 impl Declared {
     pub(in crate::import) fn of(schema: &Schema) -> Self {
         let ShapeKind::Object(fields) = &schema.shape().kind else { return Self::default() };
         let types = fields.iter().filter_map(|it| Some((it.name.clone(), type_of(it)?)));
-        let vacancies = fields.iter().filter_map(|it| Some((it.name.clone(), vacancy_of(it)?)));
-        Self { types: types.collect(), vacancies: vacancies.collect() }
+        let empty_cells =
+            fields.iter().filter_map(|it| Some((it.name.clone(), empty_cell_of(it)?)));
+        Self { types: types.collect(), empty_cells: empty_cells.collect() }
     }
 
     pub(in crate::import) fn is_empty(&self) -> bool {
-        self.types.is_empty() && self.vacancies.is_empty()
+        self.types.is_empty() && self.empty_cells.is_empty()
     }
 
     pub(in crate::import) fn has_numbers(&self) -> bool {
@@ -49,10 +50,10 @@ fn type_of(field: &Field) -> Option<Type> {
     }
 }
 
-fn vacancy_of(field: &Field) -> Option<Vacancy> {
+fn empty_cell_of(field: &Field) -> Option<EmptyCell> {
     if field.shape.is_nullable {
-        Some(Vacancy::Null)
+        Some(EmptyCell::Null)
     } else {
-        (!field.is_required).then_some(Vacancy::LeftOut)
+        (!field.is_required).then_some(EmptyCell::LeftOut)
     }
 }

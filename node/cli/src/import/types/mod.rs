@@ -21,7 +21,7 @@ use serde_json::value::RawValue;
 use super::numbering::Numbering;
 use crate::rows::{Row, RowError, excerpt, listed};
 pub(super) use declared::Declared;
-use declared::Vacancy;
+use declared::EmptyCell;
 use numeral::{DecimalMark, Numeral};
 pub(super) use survey::Survey;
 use survey::{Evidence, Example};
@@ -95,7 +95,7 @@ pub(super) struct Typing {
     /// The columns that `--type` names, which every table must have.
     named: Vec<String>,
     types: BTreeMap<String, Type>,
-    vacancies: BTreeMap<String, Vacancy>,
+    empty_cells: BTreeMap<String, EmptyCell>,
     /// The decimal mark of each column of numbers, where it is known.
     marks: BTreeMap<String, DecimalMark>,
     /// Tells the user of each mark that was chosen without them, and on which a value depends.
@@ -140,7 +140,7 @@ impl Typing {
             marks.extend(mark.map(|mark| (column.to_owned(), mark)));
         }
         let named = options.types.iter().map(|(column, _)| column.clone()).collect();
-        Ok(Self { named, types, vacancies: declared.vacancies, marks, choices })
+        Ok(Self { named, types, empty_cells: declared.empty_cells, marks, choices })
     }
 
     /// Tells which columns get a type, and why a column that mostly has numbers gets none.
@@ -183,9 +183,9 @@ impl Typing {
         typed.push(b'{');
         for cell in cells {
             let written = &payload[cell.span.clone()];
-            let json = match self.vacancy_of(&cell, written) {
-                Some(Vacancy::LeftOut) => continue,
-                Some(Vacancy::Null) => Some("null".to_owned()),
+            let json = match self.empty_cell_of(&cell, written) {
+                Some(EmptyCell::LeftOut) => continue,
+                Some(EmptyCell::Null) => Some("null".to_owned()),
                 None => self.json_of(&cell).map_err(|problem| {
                     misfit(row.number, &cell.column, &excerpt(&cell.text), problem)
                 })?,
@@ -200,14 +200,14 @@ impl Typing {
     }
 
     /// What the schema makes of a cell, if that has no value. `written` is the cell's JSON.
-    fn vacancy_of(&self, cell: &Cell, written: &[u8]) -> Option<Vacancy> {
-        let vacancy = *self.vacancies.get(&cell.column)?;
+    fn empty_cell_of(&self, cell: &Cell, written: &[u8]) -> Option<EmptyCell> {
+        let outcome = *self.empty_cells.get(&cell.column)?;
         let is_vacant = match self.types.get(&cell.column) {
             // `NA` may be Namibia.
             None | Some(Type::Text) => matches!(written, b"\"\"" | b"null"),
             Some(_) => words::is_missing(&cell.text),
         };
-        is_vacant.then_some(vacancy)
+        is_vacant.then_some(outcome)
     }
 
     /// `None` if the cell stays text. The error says why the cell does not fit.

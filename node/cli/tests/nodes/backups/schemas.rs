@@ -20,6 +20,9 @@ async fn a_restore_has_the_schema_of_its_time_and_the_values_from_before_it() {
     let until = json(&cluster, "backup create backups")["until"].as_str().unwrap().to_owned();
     // The old value did not fit before either, so it does not stand in the way of this change.
     orders.alter_contract().schema(schema(r#""n":{"maximum":3},"m":{}"#)).await.unwrap();
+    // An older program starts.
+    let older = orders.alter_contract().schema(schema(r#""n":{"maximum":3}"#)).owner("Sales");
+    assert!(!older.await.unwrap().is_changed);
     cluster.succeeds("backup create backups");
 
     cluster.succeeds(&format!("backup restore backups -k orders --as before --at {until}"));

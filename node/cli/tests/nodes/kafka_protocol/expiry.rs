@@ -125,3 +125,25 @@ async fn an_envelope_has_the_value_that_has_expired() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_record_is_due_later_by_its_header_except_in_a_topic() {
+    let (rig, mut broker) = Rig::start(&[]).await;
+    assert_eq!(create(&mut broker, "a", &json!({})).await["ErrorCode"], 0);
+    let due = |key: &str, due: &str| {
+        let (mut writer, headers) =
+            (Writer::new(0, 1000), &[("starling.due", Some(due.as_bytes()))]);
+        let (key, value) = (Some(key.as_bytes()), Some(&b"{}"[..]));
+        writer.push(NewRecord { offset: 0, time_ms: 1000, key, value, headers });
+        writer.finish()
+    };
+    assert_eq!(broker.produce("a", 0, &due("k", "1d")).await.0, INVALID_RECORD);
+    assert_eq!(broker.produce("default", 0, &due("k", "soon")).await.0, INVALID_RECORD);
+    assert_eq!(broker.produce("default", 0, &due("later", "1d")).await.0, 0);
+    assert_eq!(broker.produce("default", 0, &due("now", "1ms")).await.0, 0);
+    let keys = rig.client().await.keyspace("default");
+    let was_due =
+        async |key| keys.get(key).await.unwrap().unwrap().header("starling.was_due").is_some();
+    until(async || was_due("now").await).await;
+    assert!(!was_due("later").await);
+}

@@ -20,6 +20,7 @@ use starling_wire::codec::{self, Blob};
 use starling_wire::{
     Header, NewEvent, Rejected, RejectionReason, Response, StepCondition, StepOperation,
     StepOutcome, StepRefusal, TRANSACTION_BYTES_MAX, TRANSACTION_STEPS_MAX, TransactionStep,
+    Violation,
 };
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128_with_seed};
 
@@ -62,6 +63,9 @@ pub(super) struct Part {
     pub(super) steps: Vec<Step>,
     /// The index of each step in the client's request.
     pub(super) places: Vec<usize>,
+    /// The steps whose values do not fit the schema, by their indexes in the client's request. They can
+    /// only be found to have happened before.
+    violations: BTreeMap<usize, Box<Violation>>,
 }
 
 /// The step that caused a transaction to be refused, and why. `step` is its index in the client's
@@ -115,7 +119,8 @@ impl Plan {
             let partition = kernel.cluster.partitioning(&keyspace).ring_partition_of(&asked.key);
             let log = LogId { keyspace: keyspace.id, partition };
             let maker = EventMaker { kernel, keyspace: &keyspace, log, id, label, events };
-            let step = maker.step(asked).map_err(in_step)?;
+            let mut step = maker.step(asked).map_err(in_step)?;
+            let violation = check_schema(&keyspace, header, &mut step).map_err(in_step)?;
             let of_step = if is_format_6 {
                 digest_of(asked, &step)
             } else {
@@ -126,10 +131,17 @@ impl Plan {
             let owner = if is_by_name { xxh3_64(asked.keyspace.as_bytes()) } else { keyspace.id.0 };
             key_hashes = key_hashes.wrapping_add(xxh3_128_with_seed(&asked.key, owner));
             let created = keyspace.created;
-            let new = || Part { log, created, steps: Vec::new(), places: Vec::new() };
+            let new = || Part {
+                log,
+                created,
+                steps: Vec::new(),
+                places: Vec::new(),
+                violations: BTreeMap::new(),
+            };
             let part = parts.entry(log).or_insert_with(new);
             part.steps.push(step);
             part.places.push(place);
+            part.violations.extend(violation.map(|it| (place, it)));
         }
         let parts = parts.into_values().collect();
         Ok(Self {
@@ -197,6 +209,7 @@ impl Part {
         found: Option<Box<starling_wire::Version>>,
     ) -> RefusedStep {
         let step = self.places.get(usize::from(place)).copied().unwrap_or(self.places[0]);
+        let reason = self.violations.get(&step).map_or(reason, |it| StepRefusal::Unfit(it.clone()));
         RefusedStep { step, reason, found }
     }
 }
@@ -251,6 +264,21 @@ fn check_keyspace(keyspace: &Keyspace) -> Result<(), Refusal> {
         ));
     }
     Ok(())
+}
+
+/// Checks the values that a step puts. In a repeated transaction, a step that does not fit gets a
+/// condition that never holds, and the result is its violation.
+fn check_schema(
+    keyspace: &Keyspace,
+    header: &Header,
+    step: &mut Step,
+) -> Result<Option<Box<Violation>>, Refusal> {
+    let Operation::Write(events) = &step.operation else { return Ok(None) };
+    let violation = keyspace.check_write(events, header.attempt > 0)?;
+    if violation.is_some() {
+        step.expected = Expected::Never;
+    }
+    Ok(violation)
 }
 
 /// Derives the id of a status from the request id and the sum of the hashes of the request's keys.
@@ -322,9 +350,7 @@ impl EventMaker<'_> {
             StepOperation::Write(events) => {
                 let events =
                     (0..).zip(events.iter()).map(|(at, new)| self.event(asked, at, new, None));
-                let events: Vec<Event> = events.collect::<Result<_, _>>()?;
-                events.iter().try_for_each(|event| self.keyspace.check_values(event))?;
-                Operation::Write(events)
+                Operation::Write(events.collect::<Result<_, _>>()?)
             }
             StepOperation::Update(update) if update.version.is_some() => {
                 return Err(Refusal::Malformed("the version of an update is the step's condition"));

@@ -34,6 +34,8 @@ pub(crate) struct Waiting {
     newest: Option<Stamp>,
     /// The ring partitions that are yet to be probed.
     unprobed: Vec<u32>,
+    /// Set if the write does not fit the schema, and so only looks for its earlier attempt.
+    violation: Option<Box<starling_wire::Violation>>,
 }
 
 /// Begins the search for a client that is admitted.
@@ -43,12 +45,14 @@ pub(super) fn begin(
     client: Client,
     write: OrderedWrite,
     bounds: Bounds,
+    violation: Option<Box<starling_wire::Violation>>,
 ) {
     let deadline = kernel.now.mono.plus_ms(bounds.timeout_ms);
     let params = ReadParams { keyspace: write.log().keyspace, level: Level::Quorum, deadline };
     let key = write.events()[0].key.clone();
     writes.bytes += write.size();
-    let waiting = Waiting { client, write, bounds, deadline, newest: None, unprobed: Vec::new() };
+    let waiting =
+        Waiting { client, write, bounds, deadline, newest: None, unprobed: Vec::new(), violation };
     Search::begin(writes, kernel, params, key, Seeker::Ordered(Box::new(waiting)));
 }
 
@@ -102,7 +106,8 @@ impl Waiting {
             let bounds = Bounds { until: HybridTime::MAX, ..bounds };
             ordered::launch(writes, kernel, origin, probe, bounds).probes_for = Some(self);
         } else {
-            ordered::launch(writes, kernel, origin, self.write, bounds).newest = self.newest;
+            let work = ordered::launch(writes, kernel, origin, self.write, bounds);
+            (work.newest, work.violation) = (self.newest, self.violation);
         }
     }
 }

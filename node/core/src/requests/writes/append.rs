@@ -138,9 +138,7 @@ fn add_events(
             attributes: attributes.expect("there is room"),
             payload: event.payload.0.clone(),
         });
-        let event = events.last_mut().expect("it was just added");
-        keyspace.check_values(event)?;
-        deadlines::set(kernel, keyspace, event)?;
+        deadlines::set(kernel, keyspace, events.last_mut().expect("it was just added"))?;
     }
     Ok(())
 }

@@ -90,7 +90,7 @@ impl Retry {
     }
 
     /// Begins the next read, or the write with `otherwise` if no replica is reachable.
-    fn read(self, writes: &mut Writes, kernel: &Kernel, otherwise: Start) {
+    fn read(self, writes: &mut Writes, kernel: &mut Kernel, otherwise: Start) {
         if let Some(reader) = self.reader(kernel) {
             writes.lookups.launch(Reading { reader, receiver: self });
         } else {
@@ -165,7 +165,7 @@ fn move_to(kernel: &Kernel, job: &WriteJob, plan: &mut PutPlan, partition: u32) 
 /// the search has failed; lower levels choose availability.
 pub(super) fn continue_retry(
     writes: &mut Writes,
-    kernel: &Kernel,
+    kernel: &mut Kernel,
     retry: Retry,
     found: Result<ReadValue, ReadFailure>,
 ) {
@@ -215,11 +215,19 @@ pub(super) fn continue_retry(
 /// Begins the write itself, after its lookups.
 fn launch(
     writes: &mut Writes,
-    kernel: &Kernel,
+    kernel: &mut Kernel,
     job: WriteJob,
     mut plan: PutPlan,
     mut start: Start,
 ) {
+    if job.is_misfit
+        && matches!(start, Start::Fresh)
+        && let Some(keyspace) = kernel.keyspaces.get_id(plan.event.keyspace)
+        && let Err(refusal) = keyspace.check_values(&plan.event)
+    {
+        writes.bytes -= job.size;
+        return writes.finish(kernel, job, &Err(refusal));
+    }
     // An epoch that has begun meanwhile may have too few replicas alive.
     if plan.replicas.is_empty() || !plan.needed.quorum().can_be_met(|_| false) {
         start = Start::Uncertain;

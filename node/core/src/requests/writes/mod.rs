@@ -212,6 +212,8 @@ impl Writes {
         let until = until(header.until)?;
         let level = write.level.unwrap_or(keyspace.settings.write_level);
         let plan = plan(kernel, &keyspace, &header, write, level)?;
+        let violation =
+            keyspace.check_write(std::slice::from_ref(&plan.event), plan.event.repeated)?;
         if kernel.storage_health.is_poisoned() {
             return Err(Refusal::StoragePoisoned);
         }
@@ -250,6 +252,7 @@ impl Writes {
             arrived,
             size,
             differs: false,
+            is_misfit: violation.is_some(),
         };
         lookup::begin(self, kernel, &keyspace, job, plan);
         Ok(())
@@ -397,7 +400,6 @@ fn event(
         attributes: write.attributes.clone(),
         payload: write.payload.clone(),
     };
-    keyspace.check_values(&event)?;
     deadlines::set(kernel, keyspace, &mut event)?;
     Ok(event)
 }

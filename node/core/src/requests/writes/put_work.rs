@@ -62,6 +62,8 @@ pub(crate) struct WriteJob {
     pub(super) size: usize,
     /// An earlier attempt is known to have written something else.
     pub(super) differs: bool,
+    /// Its value does not fit the schema, so it may only complete an earlier attempt.
+    pub(super) is_misfit: bool,
 }
 
 impl PutWork {

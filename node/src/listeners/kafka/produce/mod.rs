@@ -90,20 +90,21 @@ pub(super) fn produce(
             let batch = request.records.as_ref();
             let position = batch.and_then(|batch| Position::of(&topic.name, partition, batch));
             let schema = keyspace.as_ref().ok().and_then(|keyspace| keyspace.schema().cloned());
-            let checked =
-                schema.and_then(|schema| Some(invalid::Checked { schema, batch: batch?.clone() }));
+            let kept = schema.and_then(|schema| {
+                Some(invalid::BatchWithSchema { schema, batch: batch?.clone() })
+            });
             let write = write(request, position);
             if let (Some(position), Err(code)) = (position, &write) {
                 kafka.lanes.setbacks.note(position, *code);
             }
-            (partition, write, checked)
+            (partition, write, kept)
         };
         let writes = topic.partitions.into_iter().map(write).collect::<Vec<_>>();
         topics.push((topic.name, writes));
     }
     async move {
         let topics = topics.into_iter().map(|(name, writes)| async {
-            let writes = writes.into_iter().map(|(partition, write, checked)| async move {
+            let writes = writes.into_iter().map(|(partition, write, kept)| async move {
                 let offset = match write {
                     Ok(write) => write.await,
                     Err(code) => Err(code),
@@ -111,8 +112,7 @@ pub(super) fn produce(
                 ProducedPartition {
                     partition,
                     error: offset.err().unwrap_or_default(),
-                    message: (offset == Err(Code::InvalidRecord))
-                        .then(|| invalid::explain(checked)),
+                    message: (offset == Err(Code::InvalidRecord)).then(|| invalid::explain(kept)),
                     offset: offset.unwrap_or(UNKNOWN),
                     appended_ms: -1,
                     log_start: -1,

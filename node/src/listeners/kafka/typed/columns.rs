@@ -112,9 +112,9 @@ impl<'a> Columns<'a> {
             let is_held = self.list.first().is_some_and(|column| set_cell(row, *column, json));
             return (!is_held).then(|| json.to_owned());
         }
-        let sorter = Sorter { columns: self };
-        let Ok(Sorted { declared, mut rest }) =
-            serde_json::Deserializer::from_str(json).deserialize_map(sorter)
+        let splitter = Splitter { columns: self };
+        let Ok(Split { declared, mut rest }) =
+            serde_json::Deserializer::from_str(json).deserialize_map(splitter)
         else {
             return Some(json.to_owned());
         };
@@ -172,25 +172,25 @@ impl Rest {
 }
 
 /// The fields of an object: the JSON for each column, and those without a column.
-struct Sorted<'de> {
+struct Split<'de> {
     declared: Vec<Option<&'de str>>,
     rest: Rest,
 }
 
-/// Sorts the fields of an object without building its tree, which would round its numbers and take
+/// Splits the fields of an object without building its tree, which would round its numbers and take
 /// many times its size.
-struct Sorter<'a> {
+struct Splitter<'a> {
     columns: &'a Columns<'a>,
 }
 
-impl<'de> Visitor<'de> for Sorter<'_> {
-    type Value = Sorted<'de>;
+impl<'de> Visitor<'de> for Splitter<'_> {
+    type Value = Split<'de>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an object")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Sorted<'de>, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Split<'de>, A::Error> {
         let (mut declared, mut rest) = (vec![None; self.columns.list.len()], Rest::default());
         while let Some((name, field)) = map.next_entry::<String, &'de RawValue>()? {
             match self.columns.places.get(name.as_str()) {
@@ -198,7 +198,7 @@ impl<'de> Visitor<'de> for Sorter<'_> {
                 None => rest.push(&name, field.get()),
             }
         }
-        Ok(Sorted { declared, rest })
+        Ok(Split { declared, rest })
     }
 }
 

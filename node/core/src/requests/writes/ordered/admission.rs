@@ -4,7 +4,7 @@
 use starling_clock::{HybridTime, NodeId};
 use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{Annotation, Expected, LogId, OrderedWrite};
-use starling_wire::{Condition, Header};
+use starling_wire::{Condition, Header, Violation};
 
 use super::{Bounds, Origin, launch};
 use crate::base::error::Refusal;
@@ -46,11 +46,12 @@ pub(in crate::requests::writes) fn admit(
     kernel: &mut Kernel,
     client: Client,
     header: &Header,
-    write: OrderedWrite,
+    mut write: OrderedWrite,
 ) -> Result<(), Refusal> {
     let size = write.events().iter().map(|event| event.payload.len()).max().unwrap_or_default();
     // Check the size now: a cut with an oversized event could never enter the log.
     check_payload(kernel, size)?;
+    let violation = check_schema(kernel, &mut write)?;
     kernel.check_disk()?;
     let seen = seen(header.observed)?;
     let until = until(header.until)?;
@@ -64,10 +65,27 @@ pub(in crate::requests::writes) fn admit(
     match keyspace
         .filter(|it| it.is_topic() && 1 < it.partitions() && !mutation::is(Mutation::JudgeHomeOnly))
     {
-        Some(_) => across::begin(writes, kernel, client, write, bounds),
-        None => _ = launch(writes, kernel, Origin::Client(client), write, bounds),
+        Some(_) => across::begin(writes, kernel, client, write, bounds, violation),
+        None => launch(writes, kernel, Origin::Client(client), write, bounds).violation = violation,
     }
     Ok(())
+}
+
+/// Checks the values of a write. A repeated one that does not fit becomes a search for its earlier
+/// attempt, and the result is its violation. Only the cut can check an update.
+fn check_schema(
+    kernel: &Kernel,
+    write: &mut OrderedWrite,
+) -> Result<Option<Box<Violation>>, Refusal> {
+    let keyspace = kernel.keyspaces.get_id(write.log().keyspace);
+    let Some(keyspace) = keyspace.filter(|_| !matches!(write, OrderedWrite::Update(..))) else {
+        return Ok(None);
+    };
+    let violation = keyspace.check_write(write.events(), write.is_repeated())?;
+    if violation.is_some() {
+        write.parts_mut().1[0] = Expected::Never;
+    }
+    Ok(violation)
 }
 
 /// Starts a write that has no stamp limits from a client. Depending on `origin`, its outcome comes

@@ -81,6 +81,8 @@ pub(crate) struct OrderedWork {
     pub(super) newest: Option<Stamp>,
     /// Set if this is only a probe: the write that goes on unless the probe finds an earlier attempt.
     pub(super) probes_for: Option<Box<across::Waiting>>,
+    /// Set if the write does not fit the schema, and so only looks for its earlier attempt.
+    pub(super) violation: Option<Box<starling_wire::Violation>>,
 }
 
 pub(crate) fn launch<'a>(
@@ -93,7 +95,7 @@ pub(crate) fn launch<'a>(
     writes.bytes += write.size();
     let is_own = !matches!(origin, Origin::Peer { .. });
     let machine = Coordinator::new(kernel.now.mono, write, bounds, is_own);
-    let work = OrderedWork { machine, origin, newest: None, probes_for: None };
+    let work = OrderedWork { machine, origin, newest: None, probes_for: None, violation: None };
     let operation = writes.ordered.launch(work);
     writes.ordered.tell(operation).expect("it was just launched")
 }
@@ -413,6 +415,9 @@ impl OrderedWork {
                 let stamp = stamp.into();
                 Ok(FirstAnswer::Written { stamp, superseded: false, acks, late: false }
                     .with(variation))
+            }
+            (Settled::Conflict(_), _) if let Some(violation) = &self.violation => {
+                Err(Refusal::Unfit(violation.clone()))
             }
             (Settled::Conflict(newest), _) => {
                 Ok(Response::Conflict { newest: newest.max(self.newest).map(WireStamp) })
