@@ -7,11 +7,13 @@ use fancy_regex::{Assertion, Expr};
 use jsonschema::{FancyRegex, PatternOptions};
 
 /// How often one match may backtrack.
-const BACKTRACKS_MAX: usize = 1000;
+const BACKTRACKS_MAX: usize = 200;
 /// The most bytes of one compiled pattern, and of its cache.
 const COMPILED_SIZE_MAX: usize = 256 << 10;
-/// The least cost of a match that may backtrack, in steps.
-const BACKTRACKING_STEPS: u64 = 128;
+/// The least cost of a match with lookarounds at fixed places, in steps.
+const LOOKAROUND_STEPS: u64 = 128;
+/// The cost of all the backtracking that one match may do.
+const BACKTRACKING_STEPS: u64 = 3 * BACKTRACKS_MAX as u64;
 
 pub(crate) fn options() -> PatternOptions<FancyRegex> {
     PatternOptions::fancy_regex()
@@ -55,11 +57,11 @@ impl PatternCost {
         let comparisons = self.width.saturating_mul(size as u64);
         let overhead = match self.lookarounds {
             Lookarounds::Never => 4,
-            Lookarounds::Once => BACKTRACKING_STEPS,
+            Lookarounds::Once => LOOKAROUND_STEPS,
             // Each try may read the rest of the text.
             Lookarounds::AtAnyByte => BACKTRACKING_STEPS + (size as u64).saturating_pow(2) / 4,
         };
-        overhead.saturating_add(comparisons / 4)
+        overhead.saturating_add(comparisons / 2)
     }
 }
 

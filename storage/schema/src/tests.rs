@@ -245,6 +245,11 @@ fn the_lookaheads_of_ordinary_patterns_pass_long_texts_and_lists() {
         (hostname, "node-17.eu-west.example.com".to_owned(), 500),
         (hostname, vec!["a".repeat(60); 4].join("."), 1),
         (r"^(?=.*[A-Z])(?=.*\d).{8,}$", "A1".repeat(5000), 1),
+        (
+            r"^P(?:(\d+W)|(?!.*W)(?=\d|T\d)(\d+D)?(T(?=\d)(\d+H)?(\d+M)?)?)$",
+            "P1DT2H3M".to_owned(),
+            500,
+        ),
     ] {
         let schema = schema(&json!({"items": {"pattern": pattern}}));
         assert_eq!(schema.check(json!(vec![text; count]).to_string().as_bytes()), Ok(()));

@@ -19,7 +19,7 @@ pub const WORK_MAX: u64 = 2 << 20;
 /// A value may take this many steps, and [`STEPS_PER_BYTE`] for each of its bytes. So the work for a
 /// batch of values is bounded by the batch's size too.
 const STEPS_PER_VALUE: u64 = 8 << 10;
-const STEPS_PER_BYTE: u64 = 64;
+const STEPS_PER_BYTE: u64 = 96;
 /// To explain why a value fits none of several alternatives, the validator keeps an error for each
 /// step in them. Above this many steps, that would take too much memory.
 const EXPLAINED_STEPS_MAX: u64 = 100_000;

@@ -128,8 +128,7 @@ async fn read<T: DeserializeOwned>(
 ) -> Result<T, Problem> {
     content::check_plain(headers)?;
     let body = target.data.0.room.read(body, SCHEMA_TEXT_SIZE_MAX).await?;
-    let body: &[u8] = if body.is_empty() { b"{}" } else { &body };
-    let NoText(parsed) = serde_json::from_slice(body).map_err(|error| {
+    let NoText(parsed) = serde_json::from_slice(&body).map_err(|error| {
         Problem::malformed(format!(r#"expected an object such as {{"schema": {{..}}}}: {error}"#))
     })?;
     Ok(parsed)
