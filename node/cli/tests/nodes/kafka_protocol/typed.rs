@@ -123,7 +123,8 @@ async fn the_name_is_not_listed_and_stays_free_for_keyspaces() {
     assert_eq!(each(&found, "ErrorCode"), json!([0, 0, 0]));
     let listed = each(&topics(&mut broker, Value::Null).await, "Name");
     let listed = items(&listed).iter().filter_map(Value::as_str);
-    let mut listed: Vec<&str> = listed.filter(|name| name.ends_with(".typed")).collect();
+    let mut listed: Vec<&str> =
+        listed.filter(|name| name.ends_with(starling_node::envelopes::TYPED_SUFFIX)).collect();
     listed.sort_unstable();
     assert_eq!(listed, ["new.typed", "t.typed"]);
     let by_id = json!([{ "Name": null, "TopicId": found[0]["TopicId"] }]);
