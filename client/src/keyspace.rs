@@ -140,7 +140,8 @@ impl Keyspace {
         self.handle.indexes().await
     }
 
-    /// The keyspace's owner and the versions of its schema. Any node answers, with what it has heard.
+    /// The keyspace's owner and the versions of its schema. Any node may answer, so the
+    /// result can lack a change that the answering node has not received yet.
     ///
     /// # Errors
     /// A [`ClientError`] if no node answers, or the keyspace does not exist.

@@ -33,7 +33,7 @@ pub struct Contract {
     pub owner: String,
     /// The versions of the schema that are kept, oldest first.
     pub versions: Vec<SchemaVersion>,
-    /// The schema of the last version, once it is needed.
+    /// The compiled schema of the newest version. It is compiled at its first use.
     schema: OnceLock<Option<Schema>>,
 }
 

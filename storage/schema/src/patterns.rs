@@ -58,7 +58,7 @@ impl PatternCost {
         let overhead = match self.lookarounds {
             Lookarounds::Never => 4,
             Lookarounds::Once => LOOKAROUND_STEPS,
-            // Each try may read the rest of the text.
+            // A lookaround may start at every byte and read to the end, so the cost is quadratic.
             Lookarounds::AtAnyByte => BACKTRACKING_STEPS + (size as u64).saturating_pow(2) / 4,
         };
         overhead.saturating_add(comparisons / 2)

@@ -30,7 +30,7 @@ pub enum Kind {
     Number,
     /// A string.
     String {
-        /// Its format, such as `date-time`, if that is one of those that are checked.
+        /// The string's format, such as `date-time`. Formats that nodes do not check are left out.
         format: Option<String>,
     },
     /// An array with items of this shape.

@@ -36,7 +36,7 @@ pub(super) enum Type {
     Text,
     Number,
     Boolean,
-    /// An array or an object, which only a schema asks for.
+    /// An array or an object. Only a schema gives a column this type: `--type` does not offer it.
     #[value(skip)]
     Json,
 }

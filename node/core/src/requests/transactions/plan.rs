@@ -63,8 +63,8 @@ pub(super) struct Part {
     pub(super) steps: Vec<Step>,
     /// The index of each step in the client's request.
     pub(super) places: Vec<usize>,
-    /// The steps whose values do not fit the schema, by their indexes in the client's request. They can
-    /// only be found to have happened before.
+    /// The steps whose values do not fit the schema, by their indexes in the client's request. Such a
+    /// step writes nothing: the transaction is refused, unless an earlier attempt of it has committed.
     violations: BTreeMap<usize, Box<Violation>>,
 }
 

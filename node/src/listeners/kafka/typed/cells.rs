@@ -21,7 +21,7 @@ pub(super) enum ColumnType {
     Json,
 }
 
-/// What a column holds of a JSON value.
+/// The result of converting a JSON value to the type of a column.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Cell {
     Exact(Value),

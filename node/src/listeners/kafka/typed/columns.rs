@@ -34,7 +34,8 @@ const VALUE: &str = "value";
 const FIELDS_MAX: usize = 1000;
 /// PostgreSQL shortens longer names, and a sink then misses its column.
 const NAME_BYTES_MAX: usize = 63;
-/// JSON that is nested more deeply counts as text, because databases parse it by recursion.
+/// The deepest nesting of a value that is passed on as JSON. A deeper value is passed on as text,
+/// because a database's recursive parser could refuse it, which would stop the sink.
 const DEPTH_MAX: usize = 1000;
 /// Begins the text for bytes that are no plain text.
 const BASE64_PREFIX: &str = "base64:";
