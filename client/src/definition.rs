@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use starling_wire::{
-    KeyspaceInfo, KeyspaceOption, KeyspaceSettings, Layout, Request, Response, Topic,
+    Ancestor, KeyspaceInfo, KeyspaceOption, KeyspaceSettings, Layout, Request, Response, Topic,
 };
 
 use crate::call::Target;
@@ -30,6 +30,9 @@ pub struct KeyspaceDefinition {
     layout: Layout,
     ttl_ms: Option<u64>,
     has_compacted_log: bool,
+    is_ordered: bool,
+    is_read_only: bool,
+    ancestors: Vec<Ancestor>,
 }
 
 impl KeyspaceDefinition {
@@ -41,7 +44,39 @@ impl KeyspaceDefinition {
     /// Defines a keyspace with a layout in the form that nodes store.
     #[doc(hidden)] // for nodes and the command line
     pub fn with_layout(settings: KeyspaceSettings, layout: Layout) -> Self {
-        Self { settings, layout, ttl_ms: None, has_compacted_log: false }
+        Self {
+            settings,
+            layout,
+            ttl_ms: None,
+            has_compacted_log: false,
+            is_ordered: false,
+            is_read_only: false,
+            ancestors: Vec::new(),
+        }
+    }
+
+    /// Defines a keyspace as nodes list it.
+    #[doc(hidden)] // for nodes and the command line
+    pub fn listed(settings: KeyspaceSettings, layout: Layout, options: &[KeyspaceOption]) -> Self {
+        let is_on = |tag| KeyspaceOption::find(options, tag).is_some();
+        Self {
+            settings,
+            layout,
+            ttl_ms: KeyspaceOption::find(options, KeyspaceOption::TTL_MS),
+            has_compacted_log: is_on(KeyspaceOption::COMPACTED_LOG),
+            is_ordered: is_on(KeyspaceOption::ORDERED),
+            is_read_only: is_on(KeyspaceOption::READ_ONLY),
+            ancestors: Ancestor::all_in(options),
+        }
+    }
+
+    /// Makes the keyspace ordered: every write goes through its log, so its keys are linearizable, and
+    /// it takes [transactions](Client::transaction). An existing keyspace becomes ordered with
+    /// [`Client::order_keyspace`]. Needs data format 6.
+    #[must_use]
+    pub fn ordered(mut self) -> Self {
+        self.is_ordered = true;
+        self
     }
 
     /// Chooses a key's partition by the part of the key before `separator`, which must be ASCII
@@ -135,6 +170,22 @@ impl KeyspaceDefinition {
         self.has_compacted_log || self.compaction_lag().is_some()
     }
 
+    /// Whether the keyspace is [ordered](Self::ordered). A conditional-only keyspace is too.
+    pub fn is_ordered(&self) -> bool {
+        self.is_ordered || self.settings.conditional_only
+    }
+
+    /// Whether the keyspace is [read-only](Client::set_keyspace_read_only).
+    pub fn is_read_only(&self) -> bool {
+        self.is_read_only
+    }
+
+    /// The keyspaces whose logs this one continues, if it has grown or was promoted after a loss.
+    #[doc(hidden)] // for nodes and the command line
+    pub fn ancestors(&self) -> &[Ancestor] {
+        &self.ancestors
+    }
+
     /// For a compacted topic, the age that a record must reach before compaction may remove it.
     /// `None` for any other keyspace.
     pub fn compaction_lag(&self) -> Option<Duration> {
@@ -163,13 +214,17 @@ impl Client {
         &self,
         definition: KeyspaceDefinition,
     ) -> Result<u32, ClientError> {
-        let KeyspaceDefinition { settings, layout, ttl_ms, has_compacted_log } = definition;
+        let KeyspaceDefinition { settings, layout, ttl_ms, has_compacted_log, .. } = definition;
+        let is_ordered = definition.is_ordered && !settings.conditional_only;
         // Use the oldest request that can express the definition, so that nodes of earlier releases
         // accept it.
         let request = match ttl_ms {
-            _ if has_compacted_log => {
-                let options = KeyspaceOption::list(ttl_ms, has_compacted_log).into();
-                Request::KeyspaceDefine { settings, layout, options }
+            _ if has_compacted_log || is_ordered => {
+                let mut options = KeyspaceOption::list(ttl_ms, has_compacted_log);
+                options.extend(
+                    is_ordered.then(|| KeyspaceOption::switch(KeyspaceOption::ORDERED, true)),
+                );
+                Request::KeyspaceDefine { settings, layout, options: options.into() }
             }
             None if layout == Layout::default() => Request::KeyspaceCreate { settings },
             None => Request::KeyspaceCreateWith { settings, layout },
@@ -193,10 +248,7 @@ impl Client {
         &self,
     ) -> Result<Vec<(u64, KeyspaceDefinition)>, ClientError> {
         let define = |(KeyspaceInfo { id, settings, .. }, layout, options): Listed| {
-            let ttl_ms = KeyspaceOption::find(&options, KeyspaceOption::TTL_MS);
-            let has_compacted_log =
-                KeyspaceOption::find(&options, KeyspaceOption::COMPACTED_LOG).is_some();
-            (id, KeyspaceDefinition { settings, layout, ttl_ms, has_compacted_log })
+            (id, KeyspaceDefinition::listed(settings, layout, &options))
         };
         Ok(self.inner.keyspaces().await?.into_iter().map(define).collect())
     }

@@ -168,6 +168,15 @@ impl ClientError {
         starling_schema::Violation::reported_in(&refusal.message).filter(|_| is_reported)
     }
 
+    /// Whether a write was refused because its keyspace is read-only. Nothing was written.
+    pub fn is_read_only(&self) -> bool {
+        let Self::Refused(refusal) = self else { return false };
+        // The error of a transaction names its step first.
+        let step = refusal.message.strip_prefix("step ").and_then(|it| it.split_once(": "));
+        let cause = step.map_or(refusal.message.as_str(), |(_, cause)| cause);
+        refusal.code == ErrorCode::OutOfBounds && cause.starts_with(starling_wire::READ_ONLY)
+    }
+
     /// The error that a node returned, if any.
     pub fn wire(&self) -> Option<&WireError> {
         match self {

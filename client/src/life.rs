@@ -1,9 +1,12 @@
 //! The lifecycle of keyspaces: bringing back and purging dropped ones, protecting them from being
-//! dropped, and setting their time to live.
+//! dropped, and changing their options.
 
 use std::time::{Duration, SystemTime};
 
-use starling_wire::{ErrorCode, KeyspaceStage, KeyspaceState, KeyspaceStep, Request, Response};
+use starling_wire::{
+    Ancestor, ErrorCode, KeyspaceOption, KeyspaceStage, KeyspaceState, KeyspaceStep, Request,
+    Response,
+};
 
 use crate::call::Target;
 use crate::client::Client;
@@ -112,8 +115,50 @@ impl Client {
         name: &str,
         is_compacted: bool,
     ) -> Result<(), ClientError> {
-        let option = starling_wire::KeyspaceOption::compacted_log(is_compacted);
+        let option = KeyspaceOption::compacted_log(is_compacted);
         self.step_live(name, KeyspaceStep::Set(option)).await
+    }
+
+    /// Makes a keyspace read-only, or writable again. Once it is read-only and this has returned, no
+    /// write takes effect any more, and the logs have all acknowledged ones. That needs all nodes, and
+    /// data format 6.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] with `KeyspaceUnknown` if the keyspace does not exist.
+    /// [`ClientError::Unknown`] if a node is down. The change then finishes by itself, and repeating
+    /// the call waits for that.
+    pub async fn set_keyspace_read_only(
+        &self,
+        name: &str,
+        is_read_only: bool,
+    ) -> Result<(), ClientError> {
+        self.switch(name, KeyspaceOption::READ_ONLY, is_read_only).await
+    }
+
+    /// Makes an existing keyspace [ordered](crate::KeyspaceDefinition::ordered) while it serves. That
+    /// cannot be undone.
+    ///
+    /// # Errors
+    /// As [`Self::set_keyspace_read_only`]. A topic is refused with `KeyspaceSettingsInvalid`.
+    pub async fn order_keyspace(&self, name: &str) -> Result<(), ClientError> {
+        self.switch(name, KeyspaceOption::ORDERED, true).await
+    }
+
+    /// Makes a keyspace ordered and lets it refuse writes without a condition, or lets it take those
+    /// again.
+    ///
+    /// # Errors
+    /// As [`Self::order_keyspace`].
+    pub async fn set_keyspace_conditional_only(
+        &self,
+        name: &str,
+        is_conditional_only: bool,
+    ) -> Result<(), ClientError> {
+        self.switch(name, KeyspaceOption::CONDITIONAL_ONLY, is_conditional_only).await
+    }
+
+    async fn switch(&self, name: &str, tag: u16, is_on: bool) -> Result<(), ClientError> {
+        self.step_live(name, KeyspaceStep::Set(KeyspaceOption::switch(tag, is_on))).await
     }
 
     async fn step_live(&self, name: &str, step: KeyspaceStep) -> Result<(), ClientError> {
@@ -171,14 +216,29 @@ impl Inner {
         }
     }
 
-    /// Whether the keyspace `id` was restored from the keyspace `former`, and so has its offsets.
-    pub(crate) async fn continues(&self, id: u64, former: u64) -> Result<bool, ClientError> {
-        match self.keyspace_states().await {
-            Ok((states, _)) => Ok(states.iter().any(|it| it.id == id && it.former == Some(former))),
-            // Nodes that do not know this request cannot restore keyspaces either.
-            Err(ClientError::Refused(_)) => Ok(false),
-            Err(error) => Err(error),
+    /// How the keyspace `id` continues the logs of the keyspace `former`; `None` if it does not.
+    pub(crate) async fn ancestor(
+        &self,
+        id: u64,
+        former: u64,
+    ) -> Result<Option<Ancestor>, ClientError> {
+        let listed = self.keyspaces().await?.into_iter().find(|(info, ..)| info.id == id);
+        let ancestors = listed.map_or_default(|(.., options)| Ancestor::all_in(&options));
+        if let Some(ancestor) = ancestors.into_iter().rfind(|it| it.id == former) {
+            return Ok(Some(ancestor));
         }
+        let states = match self.keyspace_states().await {
+            Ok((states, _)) => states,
+            // Nodes that do not know this request cannot restore keyspaces either.
+            Err(ClientError::Refused(_)) => Vec::new(),
+            Err(error) => return Err(error),
+        };
+        let restored = states.iter().find(|it| it.id == id && it.former == Some(former));
+        Ok(restored.map(|it| Ancestor {
+            id: former,
+            partitions: it.partitions,
+            lost_after_ms: None,
+        }))
     }
 }
 

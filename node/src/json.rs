@@ -283,6 +283,12 @@ pub fn keyspace(keyspace: &KeyspaceDefinition) -> Map<String, Value> {
     }
     json.extend(some_fields([("ttl_ms", keyspace.ttl().map(|ttl| milliseconds(ttl).into()))]));
     json.extend(some_fields([("compacted", keyspace.has_compacted_log().then(|| true.into()))]));
+    // `conditional_only` implies it, and such keyspaces are shown as they always were.
+    let is_ordered = keyspace.is_ordered() && !keyspace.settings().conditional_only;
+    json.extend(some_fields([
+        ("ordered", is_ordered.then(|| true.into())),
+        ("read_only", keyspace.is_read_only().then(|| true.into())),
+    ]));
     if let Some(topic) = keyspace.layout().topic {
         json.extend(fields([
             ("partitions", topic.partitions.into()),

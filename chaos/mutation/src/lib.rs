@@ -411,6 +411,20 @@ mutations! {
         "a read of a past time goes by the stamps of events, not by that of their decision";
     PastIgnoresLocks: "transactions", "transactions",
         "a read of a past time does not wait for locks";
+    SealByMajority: "seals", "seal_beside_absent_member",
+        "a seal goes on once a majority of the members has confirmed a duty";
+    SealWithWriteInFlight: "seals", "seal_amid_slow_write",
+        "a member confirms a seal while it still coordinates a plain write";
+    SealWithHint: "seals", "seal_beside_hint",
+        "a member confirms a seal although it holds a hint";
+    SealTakesPlainWrite: "seals", "plain_write_after_seal",
+        "a replica takes a plain write that arrives after a seal";
+    SealTakesOrderedWrite: "seals", "ordered_write_after_seal",
+        "a proposer takes an ordered write that arrives after its keyspace became read-only";
+    SealWithLock: "seals", "seal_amid_transaction",
+        "a keyspace becomes read-only while a transaction holds locks in it";
+    SealWithoutDrain: "seals", "seal_with_pending_event",
+        "a seal ends while replicas have events that are not in the logs";
 }
 
 /// Whether mutations are compiled in.

@@ -172,6 +172,9 @@ fn message_mark(message: &PeerMessage) -> u64 {
         PeerMessage::Ring(_) => 1 << 57,
         PeerMessage::Locks(_) => 1 << 56,
         PeerMessage::Awaited { keyspaces } => 1 << 55 | keyspaces.len() as u64,
+        PeerMessage::SealPoll(poll) | PeerMessage::SealConfirmed { poll, .. } => {
+            poll.seal ^ 1 << 54
+        }
     }
 }
 

@@ -85,6 +85,7 @@ impl Session {
             Response::Topology(_)
             | Response::Previous(_)
             | Response::Contract(_)
+            | Response::Standbys(_)
             | Response::TransactionRefused { .. }
             | Response::Queue(_)
             | Response::Status(_)

@@ -4,6 +4,7 @@ mod contracts;
 mod quiet;
 mod reader;
 mod restore;
+mod standbys;
 
 use starling_clock::NodeId;
 use starling_wire::{

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use starling_clock::Stamp;
 use starling_wire::{
-    BackupRequest, BackupResponse, ERASE_KEYS_MAX, EraseRequest, Erasure, ErrorCode, Request,
-    Response, Text,
+    BackupRequest, BackupResponse, ERASE_KEYS_MAX, EraseRequest, Erasure, ErrorCode, KeyspaceState,
+    Request, Response, StandbyRequest, StandbySource, Text,
 };
 
 use crate::call::{Call, Target};
@@ -44,21 +44,27 @@ impl Restore {
         begin: BackupRequest,
     ) -> Result<Self, ClientError> {
         let request = Request::Backup { keyspace: keyspace.into(), id: former, request: begin };
-        let timeout = client.inner.config.request_timeout;
-        let deadline = Deadline::after(timeout);
-        loop {
-            let (state, nodes) = client.inner.change_life(&request).await?;
-            let members = client.nodes().len();
-            if let Some(state) = state.filter(|_| members <= nodes as usize) {
-                return Ok(Self { client: client.clone(), keyspace: state.name, id: state.id });
-            }
-            if deadline.remaining() <= BEGIN_PAUSE {
-                let problem =
-                    format!("a restore needs all nodes, but only {nodes} of {members} answer");
-                return Err(ClientError::NothingHappened { timeout, problem, last: None });
-            }
-            tokio::time::sleep(BEGIN_PAUSE).await;
-        }
+        Self::begun_by(client, &request).await
+    }
+
+    /// Begins a standby, or gives the existing one new settings.
+    ///
+    /// # Errors
+    /// As for a write.
+    pub async fn begin_standby(client: &Client, from: StandbySource) -> Result<Self, ClientError> {
+        Self::begun_by(client, &Request::Standby(StandbyRequest::Begin(from))).await
+    }
+
+    async fn begun_by(client: &Client, request: &Request) -> Result<Self, ClientError> {
+        let purged =
+            || ClientError::refused(ErrorCode::KeyspaceDropped, "the restore was given up");
+        let state = change_at_all_members(client, request).await?.ok_or_else(purged)?;
+        Ok(Self::of(client, &state))
+    }
+
+    /// Goes on with a keyspace that is being restored.
+    pub fn of(client: &Client, keyspace: &KeyspaceState) -> Self {
+        Self { client: client.clone(), keyspace: keyspace.name.clone(), id: keyspace.id }
     }
 
     /// The id that the keyspace has now.
@@ -117,7 +123,7 @@ impl Restore {
         }
     }
 
-    /// Shows the keyspace to clients, in place of the keyspace `default` with the id `replaces`.
+    /// Shows the keyspace to clients, in place of the keyspace with the id `replaces`.
     ///
     /// # Errors
     /// As [`Self::begin`].
@@ -125,5 +131,28 @@ impl Restore {
         let request = BackupRequest::End { replaces };
         let request = Request::Backup { keyspace: self.keyspace.clone(), id: self.id, request };
         self.client.inner.change_life(&request).await.map(drop)
+    }
+}
+
+/// Repeats a change of the keyspaces until all members have stored it. Returns the state of the keyspace
+/// that it names.
+pub(super) async fn change_at_all_members(
+    client: &Client,
+    request: &Request,
+) -> Result<Option<Box<KeyspaceState>>, ClientError> {
+    let timeout = client.inner.config.request_timeout;
+    let deadline = Deadline::after(timeout);
+    loop {
+        let (state, nodes) = client.inner.change_life(request).await?;
+        let members = client.nodes().len();
+        if members <= nodes as usize {
+            return Ok(state);
+        }
+        if deadline.remaining() <= BEGIN_PAUSE {
+            let problem =
+                format!("a restore needs all nodes, but only {nodes} of {members} answer");
+            return Err(ClientError::NothingHappened { timeout, problem, last: None });
+        }
+        tokio::time::sleep(BEGIN_PAUSE).await;
     }
 }

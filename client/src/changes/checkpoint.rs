@@ -31,6 +31,31 @@ impl Checkpoint {
         &self.cursor
     }
 
+    /// The same position in a keyspace that has grown from `parents` to `count` partitions. The log of
+    /// each new partition has the offsets of its parent.
+    pub(super) fn widened(self, parents: u32, count: u32) -> Self {
+        if count <= parents {
+            return self;
+        }
+        let widen = |by_parent: &BTreeMap<u32, u64>| {
+            (0..count)
+                .filter_map(|child| Some((child, *by_parent.get(&(child % parents))?)))
+                .collect()
+        };
+        // A snapshot goes through the partitions in turn, so its place means nothing now.
+        let snapshot = self.cursor.snapshot.as_ref().map(|_| super::SnapshotPlace::default());
+        let cursor = LogCursor { offsets: widen(&self.cursor.offsets), snapshot, ..self.cursor };
+        Self { cursor, newest_ms: widen(&self.newest_ms) }
+    }
+
+    /// The partitions that have been read beyond this time, in milliseconds.
+    pub(super) fn beyond(&self, ms: u64) -> impl Iterator<Item = u32> {
+        self.newest_ms
+            .iter()
+            .filter(move |(_, newest)| ms < **newest)
+            .map(|(partition, _)| *partition)
+    }
+
     /// The note that a group stores with its offset in a partition: the text of a checkpoint for
     /// that partition alone. Empty if the checkpoint would add nothing to the offset.
     pub(crate) fn note(&self, partition: u32) -> String {

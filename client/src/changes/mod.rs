@@ -216,8 +216,8 @@ impl Changes {
     /// [`ClientError::OtherKeyspace`] if the cursor does not belong to the keyspace,
     /// [`ClientError::PartitionsLost`] if the start has to be looked up and no node can serve one
     /// of the partitions.
-    pub async fn subscribe(self) -> Result<ChangeStream, ClientError> {
-        let Self { client, keyspace, start, partitions, request, .. } = &self;
+    pub async fn subscribe(mut self) -> Result<ChangeStream, ClientError> {
+        let Self { client, keyspace, start, newest_ms, partitions, request, .. } = &mut self;
         let routing = client.routing();
         // A topic may have gained partitions since the last refresh.
         let is_known = |(_, count): (u64, u32)| {
@@ -246,11 +246,18 @@ impl Changes {
             let problem = format!("keyspace {keyspace:?} has partitions 0 to {}", count - 1);
             return refuse(ErrorCode::OutOfBounds, problem);
         }
+        let mut lost = Vec::new();
         if let Start::Cursor(cursor) = start
             && cursor.keyspace != id
-            && !client.continues(id, cursor.keyspace).await?
         {
-            return Err(ClientError::OtherKeyspace { keyspace: keyspace.clone() });
+            let other = || ClientError::OtherKeyspace { keyspace: keyspace.clone() };
+            let ancestor = client.ancestor(id, cursor.keyspace).await?.ok_or_else(other)?;
+            // A topic's new partitions have no events of the old ones.
+            let count = if routing.is_topic(keyspace) { ancestor.partitions } else { count };
+            let read = Checkpoint { cursor: cursor.clone(), newest_ms: newest_ms.clone() };
+            let checkpoint = read.widened(ancestor.partitions, count);
+            lost.extend(ancestor.lost_after_ms.iter().flat_map(|&ms| checkpoint.beyond(ms)));
+            (*start, *newest_ms) = (Start::Cursor(checkpoint.cursor), checkpoint.newest_ms);
         }
         let place = match start {
             Start::Snapshot => Some(SnapshotPlace::default()),
@@ -260,7 +267,9 @@ impl Changes {
         let snapshot = place.map(|place| {
             Snapshot::new(client, keyspace, partitioning, request.prefix.0.clone(), place)
         });
-        ChangeStream::open(self, id, &wanted, snapshot).await
+        let mut stream = ChangeStream::open(self, id, &wanted, snapshot).await?;
+        stream.report_losses(&lost);
+        Ok(stream)
     }
 }
 

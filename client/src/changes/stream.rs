@@ -58,6 +58,8 @@ pub struct ChangeStream {
     /// been dropped and created again, the subscription restarts from this request. `None` when
     /// starting from a cursor, which belongs to one particular keyspace.
     origin: Option<Box<Changes>>,
+    /// The request again, if it is for all partitions. Only such a stream can go on after a growth.
+    whole: Option<Box<Changes>>,
     plan: Plan,
     merge: Option<Merge>,
     /// Whether to skip the events that are marked `again`.
@@ -125,6 +127,7 @@ impl ChangeStream {
         snapshot: Option<Snapshot>,
     ) -> Result<Self, ClientError> {
         let origin = (!matches!(wanted.start, Start::Cursor(_))).then(|| Box::new(wanted.clone()));
+        let whole = wanted.partitions.is_none().then(|| Box::new(wanted.clone()));
         let Changes {
             client, keyspace, start, newest_ms, ordered, once, request, patience, ..
         } = wanted;
@@ -142,6 +145,7 @@ impl ChangeStream {
             plan: Plan::new(client.origin.now(), &from),
             stepped_at: Some(client.origin.now()),
             origin,
+            whole,
             merge: ordered.then(|| Merge::new(partitions)),
             once,
             turn: client.next_turn(),
@@ -180,6 +184,16 @@ impl ChangeStream {
             stream.snapshot = snapshot;
         }
         Ok(stream)
+    }
+
+    /// Begins with a gap in these partitions, because the consumer has read events there that a
+    /// promoted standby lacks. The gaps name no offsets: the logs have holes for those events.
+    pub(super) fn report_losses(&mut self, partitions: &[u32]) {
+        for &partition in partitions.iter().rev() {
+            if let Some(&(Place::At(offset), _)) = self.places.get(&partition) {
+                self.ready.push_front(Ready::Gap { partition, from: offset, to: offset });
+            }
+        }
     }
 
     /// Like [`Self::next_item`], but skips every item that is not an event. Prefer `next_item`,
@@ -550,6 +564,16 @@ impl ChangeStream {
             // The keyspace was dropped and created again before the subscription began, and the
             // client's list was out of date. Subscribe to the new keyspace.
             *self = origin.into_future().await?;
+            return Ok(());
+        }
+        if let Some((id, whole)) = id.filter(|_| !is_there).zip(self.whole.clone())
+            && let Some(ancestor) = inner.ancestor(id, self.request.keyspace).await?
+            && inner
+                .routing()
+                .logs(&self.keyspace)
+                .is_some_and(|(_, count)| ancestor.partitions < count)
+        {
+            *self = whole.resume(self.checkpoint()).into_future().await?;
             return Ok(());
         }
         match self.plan.take_denied() {

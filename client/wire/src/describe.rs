@@ -91,6 +91,7 @@ impl Request {
             | Self::KeyspaceStates => control("keyspace_list"),
             Self::KeyspaceAlter { .. } | Self::KeyspaceStep { .. } => control("keyspace_alter"),
             Self::Contract { .. } => control("schema"),
+            Self::Standby(_) => control("standby"),
             Self::KeyspaceDrop { .. } => control("keyspace_drop"),
             Self::Usage | Self::KeyspaceFacts { .. } | Self::CountEvents { .. } => control("usage"),
             Self::Users | Self::RequireLogins(_) => control("users"),

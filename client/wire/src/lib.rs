@@ -43,6 +43,7 @@ mod request;
 mod response;
 mod retry;
 mod ring;
+mod standby;
 mod topology;
 mod transaction;
 mod update;
@@ -76,7 +77,7 @@ pub use layout::{Layout, Topic};
 pub use life::{KeyspaceStage, KeyspaceState, KeyspaceStep};
 pub use load::{Demand, KeyspaceLoad, LoadSample, NodeLoad, Served};
 pub use log::{LogBatch, LogEvent, LogFrom, LogItem, LogRequest};
-pub use option::KeyspaceOption;
+pub use option::{Ancestor, KeyspaceOption, READ_ONLY};
 pub use past::{PastScan, ScanOrder, ScanPage};
 pub use previous::{PREVIOUS_OFFSETS_MAX, PreviousRequest, Replaced};
 pub use process::NodeProcess;
@@ -100,6 +101,7 @@ pub use ring::{
     NodePlan, PartitionPlacement, ReplicationChange, RingEdit, RingMember, RingPhase, RingPlan,
     RingRequest, RingResponse, RingRole, RingStatus,
 };
+pub use standby::{StandbyPhase, StandbyRequest, StandbySource, StandbyState};
 pub use starling_event::{
     ATTRIBUTES_SIZE_MAX, Action, Annotation, Attributes, ERASED_HEADER, ERASED_PUT_HEADER, Erasure,
     ErasureReport, HASHED_KEY_PREFIX, HEADERS_OMITTED_HEADER, KEY_SIZE_MAX, KEYLESS_HEADER,

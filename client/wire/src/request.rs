@@ -561,6 +561,8 @@ pub enum Request {
         /// What to do.
         request: crate::ContractRequest,
     },
+    /// Lists or changes standbys. A change is answered with [`Response::KeyspaceChanged`].
+    Standby(crate::StandbyRequest),
 }
 
 impl Request {
@@ -664,6 +666,7 @@ impl Request {
             | Self::KeyspaceStep { .. }
             | Self::Backup { .. }
             | Self::BackupTaken { .. }
+            | Self::Standby(_)
             | Self::KeyspaceCreateWith { .. }
             | Self::KeyspaceCreateExpiring { .. }
             | Self::KeyspaceLayouts

@@ -242,6 +242,8 @@ pub enum Response {
     },
     /// To [`Request::Contract`].
     Contract(crate::ContractResponse),
+    /// To [`StandbyRequest::List`](crate::StandbyRequest::List).
+    Standbys(List<crate::StandbyState>),
 }
 
 impl Response {

@@ -277,7 +277,7 @@ pub(crate) async fn run(connect: &ConnectArgs, mut command: ClientCommand) -> Re
         ClientCommand::Status(args) => status::status(client, out, args, connect.timeout).await,
         ClientCommand::Hot(args) => hot::run(client, out, args).await,
         ClientCommand::Ring(args) => ring::run(client, out, args).await,
-        ClientCommand::Keyspace(args) => keyspace::run(client, out, args).await,
+        ClientCommand::Keyspace(args) => keyspace::run(client, out, args, connect.timeout).await,
         ClientCommand::Schema(args) => schema::run(client, out, args).await,
         ClientCommand::Groups(args) => groups::run(client, out, args).await,
         ClientCommand::Queue(args) => Box::pin(queue::run(client, out, args)).await,

@@ -76,6 +76,8 @@ pub struct Settings {
     history_versions_max: Option<u32>,
     history_age_ms_max: Option<u64>,
     conditional_only: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    ordered: bool,
     log_age_ms: Value,
     log_bytes: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -104,6 +106,7 @@ impl From<&KeyspaceDefinition> for Settings {
             history_versions_max: settings.history_versions_max,
             history_age_ms_max: settings.history_age_ms_max,
             conditional_only: settings.conditional_only,
+            ordered: keyspace.is_ordered() && !settings.conditional_only,
             log_age_ms: json::settings(settings)["log_age_ms"].take(),
             log_bytes: settings.log_bytes,
             key_separator: keyspace.key_separator().map(|byte| char::from(byte).to_string()),
@@ -140,6 +143,7 @@ impl Settings {
             log_bytes: self.log_bytes,
         })
         .with_ttl(self.ttl_ms.map(Duration::from_millis));
+        let keyspace = if self.ordered { keyspace.ordered() } else { keyspace };
         Ok(separator.into_iter().fold(keyspace, KeyspaceDefinition::with_key_separator))
     }
 }

@@ -10,7 +10,7 @@ use starling_client::{
 };
 
 use super::output::{Out, count, printable, size};
-use super::{Failure, confirm, ring, schema};
+use super::{Failure, backup, confirm, ring, schema};
 use starling_core::keyspaces::default_replication;
 use starling_node::io::time::utc;
 use starling_node::usage::{Kept, log_bytes};
@@ -26,9 +26,14 @@ const KEYS_COUNTED_MAX: u32 = 1000;
 pub(crate) enum Command {
     /// Create a keyspace. Succeeds if it already exists with the same settings.
     Create(CreateArgs),
-    /// Change the settings of a keyspace. Its name and number of partitions cannot be changed here;
-    /// Kafka's tools can add partitions to a topic.
+    /// Change the settings of a keyspace.
     Alter(AlterArgs),
+    /// Give a keyspace more partitions. Every event keeps its offset.
+    ///
+    /// The keyspace is copied while it serves, and then its writes wait for a few seconds. Its
+    /// consumer groups and queue workers must be stopped for that last step. To continue after an
+    /// interruption, run the command again. Kafka's tools add partitions to a topic instead.
+    Grow(backup::GrowArgs),
     /// Permanently delete a keyspace with all its keys and their history.
     #[command(visible_alias = "delete")]
     Drop(DropArgs),
@@ -41,12 +46,12 @@ pub(crate) enum Command {
         /// The name of the keyspace.
         name: String,
     },
-    /// Free the disk space of a dropped keyspace now, or abandon an unfinished restore.
+    /// Free the disk space of a dropped keyspace now, or abandon an unfinished restore or a standby.
     Purge(DropArgs),
     /// List the keyspaces.
     List {
-        /// List the dropped keyspaces that can be brought back, and the keyspaces that are being
-        /// restored.
+        /// List the dropped keyspaces that can be brought back, the keyspaces that are being
+        /// restored, and the standbys.
         #[arg(long)]
         dropped: bool,
     },
@@ -65,7 +70,7 @@ pub(crate) struct CreateArgs {
     /// nodes of a smaller cluster]. More replicas survive more failures and use more disk.
     #[arg(short, long, value_parser = clap::value_parser!(u8).range(1..=16))]
     replication: Option<u8>,
-    /// The number of partitions: a power of two, which cannot change later; for a topic, any
+    /// The number of partitions: a power of two; for a topic, any
     /// number. Each partition is read by one member of a consumer group. Choose 64 or 256 for a
     /// large keyspace on more than about 24 nodes.
     #[arg(short, long, default_value_t = 16)]
@@ -78,7 +83,7 @@ pub(crate) struct CreateArgs {
     /// Create a topic, like those that Kafka clients create: each record stays in the partition
     /// that its producer sends it to. The history is kept as long as the change stream, unless you
     /// set limits for the history.
-    #[arg(long, conflicts_with_all = ["key_separator", "conditional_only"])]
+    #[arg(long, conflicts_with_all = ["key_separator", "ordered", "conditional_only"])]
     topic: bool,
     /// Store the topic only as a log. That is faster and smaller, but only Kafka producers can
     /// write to the topic, and records cannot be read by key. Cannot change later.
@@ -100,8 +105,11 @@ pub(crate) struct CreateArgs {
     /// Keep replaced versions for this long [default: forever]. Older ones are deleted permanently.
     #[arg(long, value_name = "TIME", value_parser = units::milliseconds)]
     history_age: Option<u64>,
-    /// Accept only conditional writes (`put --if-absent`, `put --if-version`), so that every key is
-    /// linearizable. Cannot change later.
+    /// Put every write through the change stream's log, so that every key is linearizable and the
+    /// keyspace takes transactions. Recommended for an application's tables.
+    #[arg(long)]
+    ordered: bool,
+    /// Like --ordered, and refuse puts and deletes without a condition (--if-absent, --if-version).
     #[arg(long)]
     conditional_only: bool,
     /// Keep the change stream for this long, or `forever` so that new consumers get every event.
@@ -173,6 +181,23 @@ pub(crate) struct AlterArgs {
     /// Allow the keyspace to be dropped again.
     #[arg(long, conflicts_with = "protect")]
     unprotect: bool,
+    /// Put every write through the change stream's log from now on, so that every key is
+    /// linearizable and the keyspace takes transactions. Needs all nodes, and cannot be undone.
+    #[arg(long)]
+    ordered: bool,
+    /// Like --ordered, and refuse puts and deletes without a condition.
+    #[arg(long)]
+    conditional_only: bool,
+    /// Accept puts and deletes without a condition again. The keyspace stays ordered.
+    #[arg(long, conflicts_with = "conditional_only")]
+    no_conditional_only: bool,
+    /// Refuse all writes. Returns once no write can take effect any more, and the change stream has
+    /// all acknowledged ones. Needs all nodes.
+    #[arg(long)]
+    read_only: bool,
+    /// Accept writes again.
+    #[arg(long, conflicts_with = "read_only")]
+    writable: bool,
     #[command(flatten)]
     options: ring::Options,
 }
@@ -239,10 +264,16 @@ pub(crate) struct DropArgs {
 }
 
 /// Runs the command.
-pub(super) async fn run(client: &Client, out: Out, command: Command) -> Result<(), Failure> {
+pub(super) async fn run(
+    client: &Client,
+    out: Out,
+    command: Command,
+    timeout: Duration,
+) -> Result<(), Failure> {
     match command {
         Command::Create(args) => create(client, out, args).await,
         Command::Alter(args) => alter(client, out, args).await,
+        Command::Grow(args) => Box::pin(backup::grow(client, out, &args, timeout)).await,
         Command::Drop(args) => drop_keyspace(client, out, args).await,
         Command::Undrop { name } => {
             client.undrop_keyspace(&name).await?;
@@ -312,7 +343,16 @@ async fn show(
 }
 
 async fn list_hidden(client: &Client, out: Out) -> Result<(), Failure> {
-    for KeyspaceState { name, stage, .. } in states(client).await? {
+    let standbys = match client.standbys().await {
+        // The nodes are of an earlier release, or the user is no admin.
+        Err(ClientError::Refused(_)) => Vec::new(),
+        standbys => standbys?,
+    };
+    for KeyspaceState { id, name, stage, .. } in states(client).await? {
+        if let Some(standby) = standbys.iter().find(|it| it.keyspace.id == id) {
+            backup::show_standby(out, standby)?;
+            continue;
+        }
         let (name, dropped) = match stage {
             KeyspaceStage::Live | KeyspaceStage::Importing => continue,
             KeyspaceStage::Restoring => (name.0, None),
@@ -349,9 +389,14 @@ pub(super) async fn find(client: &Client, name: &str) -> Result<KeyspaceDefiniti
 async fn alter(client: &Client, out: Out, args: AlterArgs) -> Result<(), Failure> {
     let changes = args.settings();
     let compaction = (args.compact || args.no_compact).then_some(args.compact);
-    let AlterArgs { name, replication, options, protect, unprotect, ttl, .. } = args;
+    let conditional_only =
+        (args.conditional_only || args.no_conditional_only).then_some(args.conditional_only);
+    let read_only = (args.read_only || args.writable).then_some(args.read_only);
+    let protection = (args.protect || args.unprotect).then_some(args.protect);
+    let AlterArgs { name, replication, options, ordered, ttl, .. } = args;
+    let switches = [compaction, conditional_only, read_only, protection];
     let is_altered =
-        !changes.is_empty() || protect || unprotect || ttl.is_some() || compaction.is_some();
+        !changes.is_empty() || ordered || ttl.is_some() || switches.iter().any(Option::is_some);
     let usage = |what: &str| Err(Failure::Usage(what.to_owned()));
     if !is_altered && replication.is_none() {
         return usage("nothing to change: `starling keyspace alter --help` lists the settings");
@@ -360,14 +405,23 @@ async fn alter(client: &Client, out: Out, args: AlterArgs) -> Result<(), Failure
     } else if options.dry_run && is_altered {
         return usage("--dry-run is for --replication alone: leave out the other settings");
     }
-    let mut keyspace = alter_settings(client, &name, changes, compaction).await?;
+    alter_settings(client, &name, changes, compaction).await?;
     if let Some(ttl) = ttl.map(units::ttl_length) {
         client.set_keyspace_ttl(&name, ttl).await?;
-        keyspace = keyspace.with_ttl(ttl);
     }
-    if protect || unprotect {
-        client.protect_keyspace(&name, protect).await?;
+    if let Some(is_protected) = protection {
+        client.protect_keyspace(&name, is_protected).await?;
     }
+    if let Some(is_conditional_only) = conditional_only {
+        client.set_keyspace_conditional_only(&name, is_conditional_only).await?;
+    }
+    if ordered {
+        client.order_keyspace(&name).await?;
+    }
+    if let Some(is_read_only) = read_only {
+        client.set_keyspace_read_only(&name, is_read_only).await?;
+    }
+    let keyspace = find(client, &name).await?;
     // Nodes that know no changes of the ring have none under way.
     let is_moving = async || {
         let status = client.ring().status().await;
@@ -386,13 +440,13 @@ async fn alter(client: &Client, out: Out, args: AlterArgs) -> Result<(), Failure
     ring::carry_out(client, out, change, &goal, &options).await
 }
 
-/// Changes settings, and turns compaction on or off. Returns the keyspace as it is then.
+/// Changes settings, and turns compaction on or off.
 async fn alter_settings(
     client: &Client,
     name: &str,
     changes: Vec<KeyspaceSetting>,
     compaction: Option<bool>,
-) -> Result<KeyspaceDefinition, Failure> {
+) -> Result<(), Failure> {
     let before = find(client, name).await?;
     // Compaction comes first, so that a shorter age takes no keys. But a bound of size has to go
     // before it, and a topic derives its compaction from its age.
@@ -400,17 +454,13 @@ async fn alter_settings(
     if let Some(is_compacted) = compaction.filter(|_| !comes_last) {
         client.set_keyspace_compaction(name, is_compacted).await?;
     }
-    let mut settings = before.settings().clone();
     if !changes.is_empty() {
-        settings = client.alter_keyspace(name, changes).await?;
+        client.alter_keyspace(name, changes).await?;
     }
     if let Some(is_compacted) = compaction.filter(|_| comes_last) {
         client.set_keyspace_compaction(name, is_compacted).await?;
-        return find(client, name).await;
     }
-    let altered = KeyspaceDefinition::with_layout(settings, before.layout()).with_ttl(before.ttl());
-    let is_compacted = compaction.unwrap_or(before.has_compacted_log());
-    Ok(if is_compacted { altered.with_compacted_log() } else { altered })
+    Ok(())
 }
 
 async fn drop_keyspace(client: &Client, out: Out, args: DropArgs) -> Result<(), Failure> {
@@ -493,6 +543,9 @@ async fn create(client: &Client, out: Out, args: CreateArgs) -> Result<(), Failu
     if args.compact {
         keyspace = keyspace.with_compacted_log();
     }
+    if args.ordered {
+        keyspace = keyspace.ordered();
+    }
     let nodes = client.define_keyspace(keyspace.clone()).await?;
     // The nodes choose how much history a topic keeps.
     if args.topic
@@ -516,6 +569,8 @@ fn layout_text(keyspace: &KeyspaceDefinition) -> String {
         (keyspace.is_topic(), ", a topic"),
         (!keyspace.has_key_index(), " without a key index"),
         (keyspace.has_compacted_log(), ", compacted"),
+        (keyspace.is_ordered() && !keyspace.settings().conditional_only, ", ordered"),
+        (keyspace.is_read_only(), ", read-only"),
     ];
     let topic = words.iter().filter(|(holds, _)| *holds).map(|(_, words)| *words);
     topic.collect::<String>() + &keyspace.key_separator().map_or_default(separator)

@@ -34,6 +34,7 @@ pub mod peer;
 mod repair;
 mod requests;
 mod runtime;
+mod seals;
 mod serving;
 mod topology;
 

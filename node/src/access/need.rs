@@ -97,6 +97,7 @@ impl<'a> Need<'a> {
             Request::Ring(request) => Self::of_ring(request),
             Request::Erasures(ErasuresRequest::Hurry)
             | Request::RequireLogins(_)
+            | Request::Standby(_)
             | Request::BackupTaken { .. } => Self::Everywhere(Right::Admin),
             Request::Erasures(ErasuresRequest::List(_)) => Self::Anywhere(Right::Read),
             Request::Topology { .. }

@@ -11,7 +11,7 @@ use starling_core::producers::Record;
 use starling_wire::{
     APPEND_EVENTS_MAX, Action, BackupRequest, ContractRequest, EraseRequest, ErasuresRequest,
     GroupOffset, GroupRequest, ImportRequest, IndexRequest, KeyEvents, KeyspaceStep, QueueRequest,
-    QueueSetting, Request, RingEdit, RingRequest, SchemaChange, WireNode,
+    QueueSetting, Request, RingEdit, RingRequest, SchemaChange, StandbyRequest, WireNode,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -114,6 +114,7 @@ impl Act {
             Request::Backup { keyspace, request: BackupRequest::Describe, .. } => {
                 Self::in_keyspace("begin backup", keyspace)
             }
+            Request::Standby(request) => of_standby(request)?,
             Request::BackupTaken { keyspaces, until_ms } => {
                 let until = crate::io::time::utc(*until_ms);
                 Self::new("note backup")
@@ -213,6 +214,17 @@ fn of_step(keyspace: &str, step: KeyspaceStep) -> Act {
             act("delete records").with(&format!("partition {partition} before offset {before}"))
         }
         _ => act("alter keyspace").with(&format!("{step:?}")),
+    }
+}
+
+/// `None` for a listing, and for the progress that a follower notes every few seconds.
+fn of_standby(request: &StandbyRequest) -> Option<Act> {
+    match request {
+        StandbyRequest::Begin(from) => Some(Act::in_keyspace("begin standby", &from.name)),
+        StandbyRequest::Enter(ids, phase) => {
+            Some(Act::new("promote standbys").with(&format!("keyspaces: {}, {phase:?}", ids.len())))
+        }
+        StandbyRequest::List | StandbyRequest::Reached(_) => None,
     }
 }
 

@@ -166,7 +166,7 @@ impl RequestMetrics {
         let outcome = match rejected {
             None => "ok",
             // They come again as plain writes.
-            Some(Rejected::OldFormat) => return,
+            Some(Rejected::OldFormat | Rejected::Partly) => return,
             Some(Rejected::Refused(refusal)) => outcome(&Response::Error(refusal.clone().into())),
             Some(Rejected::OutOfOrder | Rejected::Early | Rejected::Fenced) => "conflict",
         };

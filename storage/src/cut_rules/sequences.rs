@@ -16,6 +16,22 @@ fn is_numbered(batch: &Event) -> bool {
 }
 
 impl CutBuilder<'_> {
+    /// The outcome of a batch whose request has an event in the log or among those `in_cut`.
+    pub(super) fn earlier_attempt<'a>(
+        &mut self,
+        batch: &Event,
+        mut in_cut: impl Iterator<Item = &'a Event>,
+    ) -> Result<Option<Evaluation>, Error> {
+        let before = match in_cut.find(|it| it.request == batch.request && it.is_batch()) {
+            None => self.replica.same_batch(batch)?,
+            found => found.map(EarlierBatch::from),
+        };
+        Ok(before.filter(|_| !mutation::is(Mutation::BatchAgain)).map(|before| {
+            let stamp = sibling(before.stamp, 1 - i64::from(batch.span()));
+            if before.span == batch.span() { retry_of(stamp) } else { conflict(None) }
+        }))
+    }
+
     /// Decides whether the batches of one write may enter the cut, which already holds `taken`.
     pub(super) fn evaluate_batches(
         &mut self,
@@ -25,7 +41,7 @@ impl CutBuilder<'_> {
     ) -> Result<Evaluation, Error> {
         for (at, batch) in batches.iter().enumerate() {
             let is_own = |it: &&Event| it.request.client == batch.request.client && it.is_batch();
-            let mut in_cut = taken.iter().chain(&batches[..at]).filter(is_own);
+            let in_cut = taken.iter().chain(&batches[..at]).filter(is_own);
             let first = first_sequence(batch);
             let is_numbered = is_numbered(batch);
             let last = match in_cut.clone().next_back() {
@@ -36,14 +52,8 @@ impl CutBuilder<'_> {
             if last.is_some_and(|(_, last)| (last + 1) % SEQUENCES == first) {
                 continue;
             }
-            let before = match in_cut.find(|it| it.request == batch.request) {
-                None => self.replica.same_batch(batch)?,
-                found => found.map(EarlierBatch::from),
-            };
-            if let Some(before) = before.filter(|_| !mutation::is(Mutation::BatchAgain)) {
-                let stamp = sibling(before.stamp, 1 - i64::from(batch.span()));
-                let is_same = batches.len() == 1 && before.span == batch.span();
-                return Ok(if is_same { retry_of(stamp) } else { conflict(None) });
+            if let Some(found) = self.earlier_attempt(batch, in_cut)? {
+                return Ok(if batches.len() == 1 { found } else { conflict(None) });
             }
             // If this replica's log has a gap after the producer's last known batch, it may have
             // missed later batches.

@@ -60,7 +60,10 @@ impl CutBuilder<'_> {
         taken: &[Event],
     ) -> bool {
         let hash: fn(&Event) -> Option<u64> = match write {
+            OrderedWrite::Conditional(batch, _) if batch.is_batch() => return false,
             OrderedWrite::Conditional(..) | OrderedWrite::Append(..) => Event::content_hash,
+            // A put or a delete in an ordered keyspace.
+            OrderedWrite::Records(events, _) if events.len() == 1 => Event::content_hash,
             OrderedWrite::Update(..) => |event| Annotation::of(&event.attributes).patch_hash,
             // Kafka's protocol has no way to tell a producer.
             OrderedWrite::Records(..)

@@ -175,6 +175,10 @@ impl CutBuilder<'_> {
         let now_ms = stamped.now_ms;
         taken.schema.clone_from(&stamped.schema);
         match &stamped.write {
+            OrderedWrite::Conditional(batch, _) if batch.is_batch() => {
+                let found = self.earlier_attempt(batch, evaluated.taken.iter())?;
+                Ok(found.unwrap_or_else(|| conflict(None)))
+            }
             OrderedWrite::Conditional(event, expected) => {
                 self.evaluate_conditional(event, *expected, now_ms, taken)
             }

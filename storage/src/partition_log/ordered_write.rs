@@ -15,7 +15,7 @@ use super::{Transacted, TransactionWrite};
 /// cut makes the events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OrderedWrite {
-    /// A put or a delete with a condition.
+    /// A put or a delete with a condition. With [`Expected::Never`], it may also be a topic's batch.
     Conditional(Event, Expected),
     /// The events of one request, with [annotations](crate::Annotation) that give their places. If
     /// any was made before, all were. Only the first event of each key expects something. The
@@ -24,7 +24,8 @@ pub enum OrderedWrite {
     Append(Vec<Event>, Vec<Expected>, Vec<Check>, Vec<RequestId>),
     /// A put whose payload is a [patch](crate::json::Patch). The cut gets the value that results.
     Update(Event, Expected),
-    /// A producer's records, each with its own request. The cut leaves out those that the log has.
+    /// A producer's records, or one put or delete without a condition. Each has its own request, and
+    /// the cut leaves out those that the log has.
     Records(Vec<Event>, Vec<Expected>),
     /// A producer's batches for a topic. If it numbers them, each must follow the one before.
     Batches {
@@ -127,8 +128,8 @@ impl OrderedWrite {
     pub fn is_contiguous(&self) -> bool {
         match self {
             Self::Append(..) | Self::Batches { .. } | Self::Transaction(_) => true,
-            Self::Conditional(..)
-            | Self::Update(..)
+            Self::Conditional(event, _) => event.is_batch(),
+            Self::Update(..)
             | Self::Records(..)
             | Self::Erasures(..)
             | Self::DueValues(..)
@@ -156,7 +157,11 @@ impl OrderedWrite {
     /// not be: they hide no write that the proposer does not know of.
     fn expecting(&self) -> impl Iterator<Item = (usize, &Bytes)> {
         let (events, expected) = self.parts();
-        let compared = if matches!(self, Self::Expiries(..)) { 0 } else { expected.len() };
+        let compared = if matches!(self, Self::Expiries(..)) || events.iter().any(Event::is_batch) {
+            0
+        } else {
+            expected.len()
+        };
         events[..compared]
             .iter()
             .enumerate()

@@ -20,6 +20,7 @@ mod retries;
 mod ring;
 mod samples;
 mod selections;
+mod standbys;
 mod transactions;
 
 use samples::Visitor;

@@ -15,7 +15,7 @@ use starling_wire::{
     StorageStatus, Topology, UsersStatus, Version, WireAttributes, WireError,
 };
 
-use crate::ring;
+use crate::{contracts, ring, selections, standbys};
 use starling_wire::{Demand, KeyspaceLoad, LoadSample, NodeLoad, Served};
 use starling_wire::{KeyspaceUsage, Layout, NodeProcess, NodeUsage, Topic};
 
@@ -174,7 +174,7 @@ fn requests() -> Vec<Request> {
     requests.extend(crate::erasing::requests(self::version().stamp));
     requests.extend(crate::fields::requests(&self::version()));
     requests.extend([crate::retries::request(), crate::counts::request()]);
-    [requests, crate::selections::requests(), crate::contracts::requests()].concat()
+    [requests, selections::requests(), contracts::requests(), standbys::requests()].concat()
 }
 
 fn requests_of_protocol_4() -> Vec<Request> {
@@ -429,8 +429,9 @@ fn responses() -> Vec<Response> {
 fn responses_about_values() -> Vec<Response> {
     [
         crate::fields::responses(version()),
-        crate::selections::responses(version()),
-        crate::contracts::responses(),
+        selections::responses(version()),
+        contracts::responses(),
+        standbys::responses(),
         crate::retries::responses(version().stamp),
         crate::counts::responses(),
     ]

@@ -15,6 +15,10 @@ pub(super) fn is_batch(version: &Version) -> bool {
     Annotation::of(&version.attributes).role.is_batch()
 }
 
+pub(super) fn is_hole(version: &Version) -> bool {
+    version.payload.is_empty() && is_batch(version)
+}
+
 /// What an event has from offset `first` on. Its records keep their offsets and stamps.
 ///
 /// # Errors

@@ -64,7 +64,7 @@ pub(crate) struct CreateArgs {
     rate: u64,
 }
 
-fn parse_rate(text: &str) -> Result<u64, String> {
+pub(super) fn parse_rate(text: &str) -> Result<u64, String> {
     match units::size(text) {
         Ok(0) => Err("expected a size of more than zero, such as 64MiB".to_owned()),
         size => size.map_err(|error| error.to_string()),

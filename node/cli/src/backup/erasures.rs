@@ -21,6 +21,8 @@ const READS: usize = 16;
 #[derive(Debug, Default)]
 pub(super) struct Erasures {
     known: BTreeSet<Erasure>,
+    /// The objects that they were read from.
+    objects: BTreeSet<String>,
     /// By object, what is wrong with it.
     damaged: Vec<(String, String)>,
     /// That of the cluster's erasures when they were last stored.
@@ -33,7 +35,15 @@ fn name_of(bytes: &[u8]) -> String {
 
 impl Erasures {
     pub(super) async fn read(target: &Target) -> Result<Self, Failure> {
+        let mut all = Self::default();
+        all.refresh(target).await?;
+        Ok(all)
+    }
+
+    /// Reads the objects that it lacks.
+    pub(super) async fn refresh(&mut self, target: &Target) -> Result<(), Failure> {
         let mut names = target.objects(FOLDER).await?;
+        names.retain(|name| !self.objects.contains(name));
         // An interrupted write leaves a longer one.
         names.retain(|name| {
             name.rsplit_once('/')
@@ -44,17 +54,23 @@ impl Erasures {
             let erasures = Erasure::decode_all(&bytes).filter(|_| name_of(&bytes) == *name);
             erasures.ok_or_else(|| target.damaged(name, "its checksum does not match"))
         };
-        let (mut objects, mut all) = (
-            stream::iter(&names).map(read).buffered(READS).zip(stream::iter(&names)),
-            Self::default(),
-        );
+        let mut objects = stream::iter(&names).map(read).buffered(READS).zip(stream::iter(&names));
+        self.damaged.clear();
         while let Some((object, name)) = objects.next().await {
             match object {
-                Err(Failure::Damaged(what)) => all.damaged.push((name.clone(), what)),
-                object => all.known.extend(object?),
+                Err(Failure::Damaged(what)) => self.damaged.push((name.clone(), what)),
+                object => {
+                    self.known.extend(object?);
+                    self.objects.insert(name.clone());
+                }
             }
         }
-        Ok(all)
+        Ok(())
+    }
+
+    /// How many there are. That only grows.
+    pub(super) fn count(&self) -> usize {
+        self.known.len()
     }
 
     /// Fails if some may be missing.
@@ -84,9 +100,9 @@ impl Erasures {
     }
 
     /// The target's erasures, and those of the cluster, which may be later than the last backup.
-    pub(super) async fn with_those_of(self, client: &Client) -> Result<Inheritance, Failure> {
+    pub(super) async fn with_those_of(&self, client: &Client) -> Result<Inheritance, Failure> {
         let of_cluster = client.erasures_unless(0).await?.unwrap_or_default();
-        Ok(Inheritance::new(self.known.into_iter().collect(), of_cluster))
+        Ok(Inheritance::new(self.known.iter().copied().collect(), of_cluster))
     }
 
     /// By the hash of a keyspace's name, the time of its latest erasure in milliseconds.

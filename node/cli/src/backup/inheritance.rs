@@ -46,8 +46,22 @@ impl Source {
 
     /// The erasures that keyspaces whose names have this hash have inherited.
     fn inherited_by(&self, name: u64) -> impl Iterator<Item = &Erasure> {
+        self.inherited_through(move |record| record.name == name)
+    }
+
+    /// The erasures of one keyspace, with those that it has inherited.
+    fn erasures_of(&self, keyspace: KeyspaceId) -> impl Iterator<Item = &Erasure> {
+        let own = self.by_keyspace.get(&keyspace).into_iter().flatten();
+        own.chain(self.inherited_through(move |record| record.keyspace == keyspace))
+    }
+
+    /// The erasures that some of the records of inheritance stand for.
+    fn inherited_through(
+        &self,
+        counts: impl Fn(&Erasure) -> bool,
+    ) -> impl Iterator<Item = &Erasure> {
         let mut donors = BTreeMap::<KeyspaceId, Stamp>::new();
-        for erasure in self.inherited.iter().filter(|it| it.name == name) {
+        for erasure in self.inherited.iter().filter(|it| counts(it)) {
             if let Scope::Inherited(donor) = erasure.scope {
                 let until = donors.entry(donor).or_default();
                 *until = erasure.before.max(*until);
@@ -83,6 +97,10 @@ impl Inheritance {
         new_name: &str,
     ) -> Result<(), ClientError> {
         let mut missing = self.wanted(old_name, new_name);
+        // A standby gets erasures again and again, and must not copy those that it has.
+        for had in self.cluster.erasures_of(KeyspaceId(restore.id())) {
+            missing.remove(&effect(had));
+        }
         for (donor, erasures) in self.donors(&missing) {
             let until = erasures.iter().map(|it| it.before).max().unwrap_or_default();
             if !restore.inherit(donor.0, until).await? {

@@ -3,6 +3,7 @@
 //! `node/BACKUP.md` describes the format. `manifest`, `block`, `series` and `erasures` read and write it in a `target`;
 //! `create` takes backups with `writer`, `round`, `partition` and `journal`; `choice` finds them in the
 //! `catalog`; `restore` brings them back with `point`, `settings`, `inheritance`, `replay` and `system`;
+//! `standby` keeps hidden keyspaces up to date from a `feed`, for `follow`, `promote` and `grow`;
 //! `upkeep` and `prune` need no cluster.
 
 mod batches;
@@ -11,20 +12,28 @@ mod catalog;
 mod choice;
 mod create;
 mod erasures;
+mod feed;
+mod finish;
+mod follow;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzzing;
+mod grow;
 mod inheritance;
 mod journal;
+mod lane;
 mod manifest;
 mod partition;
 mod point;
 mod progress;
+mod promote;
 mod prune;
 mod replay;
 mod restore;
 mod round;
 mod series;
 mod settings;
+mod shape;
+mod standby;
 mod system;
 mod target;
 mod transactions;
@@ -37,6 +46,8 @@ use crate::Failure;
 use crate::client::{ConnectArgs, connected};
 use crate::output::Out;
 use erasures::Erasures;
+pub(crate) use grow::{GrowArgs, run as grow};
+pub(crate) use standby::show as show_standby;
 use target::Target;
 
 /// `starling backup`.
@@ -62,6 +73,16 @@ pub(crate) enum Command {
     /// once it is completely restored, and an existing keyspace is never overwritten. To continue
     /// an interrupted restore, run the command again.
     Restore(restore::RestoreArgs),
+    /// Keep this cluster as a standby: restore each new backup into hidden keyspaces, until
+    /// interrupted or promoted.
+    ///
+    /// The command keeps no state. It can be restarted at any time, and on any machine.
+    Follow(follow::FollowArgs),
+    /// Finish a standby at the newest complete backup, and show its keyspaces to clients.
+    ///
+    /// This needs the backup target and all nodes of this cluster, but not the cluster that was
+    /// backed up. To continue an interrupted promotion, run the command again.
+    Promote(promote::PromoteArgs),
 }
 
 #[derive(Debug, Args)]
@@ -88,6 +109,16 @@ pub(crate) async fn run(connect: &ConnectArgs, command: Command) -> Result<(), F
         Command::List(target) => upkeep::list(out, &open(&target)?).await,
         Command::Verify(target) => upkeep::verify(out, &open(&target)?).await,
         Command::Prune(args) => prune::run(out, &open(&args.target)?, &args).await,
+        Command::Follow(args) => {
+            let target = open(&args.selection.target)?;
+            let follow = async |client: &_| follow::run(client, out, &target, &args).await;
+            Box::pin(connected(connect, connect.connect(), follow)).await
+        }
+        Command::Promote(args) => {
+            let target = open(&args.selection.target)?;
+            let promote = async |client: &_| promote::run(client, out, &target, &args).await;
+            Box::pin(connected(connect, connect.connect(), promote)).await
+        }
         Command::Restore(args) => {
             let target = open(&args.target)?;
             let points = args.points(out, &target).await?;

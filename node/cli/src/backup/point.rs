@@ -39,6 +39,8 @@ pub(super) struct Contents {
     pub(super) older: Vec<Block>,
     /// In offset order, without a hole.
     pub(super) log: Vec<Block>,
+    /// The offset up to which a standby has it. Blocks before that may have been forgotten.
+    applied: u64,
 }
 
 impl Contents {
@@ -58,6 +60,28 @@ impl Contents {
         }
         self.first <= step.tip.next
             && self.log.last().map_or(Some(self.first), Block::end) == Some(step.tip.next)
+    }
+
+    /// The offset after its last event.
+    pub(super) fn end(&self) -> u64 {
+        self.log.last().and_then(Block::end).unwrap_or(self.first)
+    }
+
+    /// Whether it has all that a log lacks which ends at the offset `reached`.
+    pub(super) fn continues(&self, reached: u64) -> bool {
+        self.applied <= reached && (reached == 0 || self.first <= reached)
+    }
+
+    /// Whether a standby has all of it.
+    pub(super) fn is_applied(&self) -> bool {
+        self.end() <= self.applied && self.older.is_empty()
+    }
+
+    /// Forgets what a standby has now, except for the last block, which the next one must continue.
+    pub(super) fn forget_up_to(&mut self, offset: u64) {
+        let applied = self.log.partition_point(|block| block.end() <= Some(offset));
+        self.log.drain(..applied.min(self.log.len().saturating_sub(1)));
+        (self.applied, self.older) = (offset, Vec::new());
     }
 
     /// The bytes of all its events.

@@ -1,132 +1,167 @@
-//! Restores one partition: the versions from before its log, then the log up to a time.
+//! Restores one partition of a backup: the versions from before its log, then the log up to a time.
+//!
+//! If the keyspace gets more partitions, the partition is the *parent* of several *children*. Each child
+//! gets the events of its own keys, at their old offsets.
 //!
 //! Invariants:
 //!
-//! - The log ends before its first event that is stamped after the time. Events on time are in stamp
-//!   order, so it has all of those that are not, and whole appends only.
-//! - One page is on its way at a time. A partition that an earlier run has begun goes on where all
-//!   replicas have it.
+//! - A log ends before the parent's first event that is stamped after the time. Events on time are in
+//!   stamp order, so it has all of those that are not, and whole appends only.
+//! - All children of a parent end at the same offset.
 
+use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use starling_client::Client;
 use starling_client::backup::Restore;
-use starling_event::Marks;
-use starling_event::cut::CUT_EVENTS_MAX;
-use starling_node::when::When;
-use starling_wire::{BackupRequest, BackupResponse, Row};
+use starling_core::keyspaces::KeyspaceSpec;
+use starling_event::{Annotation, Attributes, Marks, Part, TRANSACTION_HEADER};
+use starling_wire::{Row, WireAttributes};
 
 use super::batches;
-use super::manifest::Block;
+use super::lane::Lane;
+use super::manifest::{Block, Keyspace};
 use super::partition::is_stale_put;
-use super::point::{Contents, Point};
+use super::point::Contents;
 use super::progress::Progress;
+use super::series::Series;
 use crate::Failure;
-use starling_storage::Annotation;
 
 /// Blocks that are read ahead.
 const READS: usize = 4;
+/// Partitions of a backup that are restored at a time.
+pub(super) const PARTITIONS: usize = 8;
+/// Every node takes a request of the first size, and one as large as its limit on payloads.
+const PAGE_BYTES: (u64, u64) = (120 << 10, 1 << 20);
+/// How many children of a parent are asked at a time.
+const CHILDREN: usize = 4;
+/// The offsets that a log leaves out if the original may have had further events. No partition takes
+/// that many writes between two backups, and their holes fit into one page.
+const LOST_OFFSETS: u64 = 1 << 30;
 
-/// The restore of a partition.
+/// The restore of a keyspace's partitions.
+#[derive(Clone, Copy)]
 pub(super) struct Replay<'a> {
+    pub(super) client: &'a Client,
     pub(super) restore: &'a Restore,
-    pub(super) point: &'a Point<'a>,
-    pub(super) partition: u32,
-    /// The bytes that nodes take in a request of several events.
-    pub(super) page_bytes_max: usize,
+    pub(super) series: Series<'a>,
+    /// The keyspace in the backup.
+    pub(super) keyspace: &'a Keyspace,
+    /// Events up to this time are restored, in milliseconds since the Unix epoch.
+    pub(super) at_ms: u64,
+    /// The settings of the restored keyspace, if it has more partitions.
+    pub(super) grown: Option<&'a KeyspaceSpec>,
+    /// Whether the original may have given further offsets, which must not be used again.
+    pub(super) may_have_lost: bool,
     pub(super) progress: &'a Progress,
 }
 
-/// The events that are sent next.
-#[derive(Default)]
-struct Page {
-    events: Vec<(Row, Marks)>,
-    bytes: usize,
-    /// The offset of the first one; `None` if they are from before the log.
-    first: Option<u64>,
-}
-
-impl Replay<'_> {
-    /// Returns the offset at which the restored log ends.
-    pub(super) async fn run(self) -> Result<u64, Failure> {
-        let (point, empty) = (self.point, Contents::default());
-        let contents = point.partitions.get(&self.partition).unwrap_or(&empty);
-        let asked = self.send(Page { first: Some(0), ..Page::default() }, None).await?;
-        let reached = match asked {
-            BackupResponse::Logged { next, has_ended: true } => return Ok(next),
-            BackupResponse::Logged { next, .. } => next,
-            BackupResponse::Versions { .. }
-            | BackupResponse::Loaded
-            | BackupResponse::Described { .. } => 0,
-        };
+impl<'a> Replay<'a> {
+    /// Restores a partition. Returns the offset at which its restored log, or that of each child, ends.
+    pub(super) async fn run(self, partition: u32, contents: &Contents) -> Result<u64, Failure> {
+        let mut lanes = self.open_lanes(partition, contents).await?;
+        let reached = lanes.iter().map(|lane| lane.reached).min().unwrap_or(0);
         let is_new = |block: &&Block| reached == 0 || Some(reached) < block.end();
         let blocks = contents.older.iter().chain(&contents.log).filter(is_new);
-        let read = async |block: &Block| {
-            Ok::<_, Failure>((block.first, point.series.events(block).await?))
-        };
+        let read =
+            async |block: &Block| Ok::<_, Failure>((block.first, self.series.events(block).await?));
         let mut blocks = stream::iter(blocks).map(read).buffered(READS);
-        let (mut page, mut next) = (Page::default(), contents.first.max(reached));
+        let partitioning = self.grown.map(|spec| spec.partitioning(spec.log_count()));
+        let mut end = contents.first.max(reached);
         'blocks: while let Some((mut at, events)) = blocks.try_next().await? {
             for (row, marks) in events {
-                let (offset, span) =
-                    (at.filter(|it| contents.first <= *it), batches::span(&row.version));
-                at = at.map(|at| at + span);
-                match offset {
-                    Some(offset) if offset < next => continue,
-                    Some(_) if point.at_ms < row.version.stamp.0.time.physical_ms() => {
-                        break 'blocks;
-                    }
-                    Some(offset) => next = offset + span,
-                    None if reached > 0 || is_stale_put(row.version.action, marks) => continue,
-                    None if Annotation::of(&row.version.attributes).role.is_log_only() => {
-                        for row in batches::versions(point.keyspace.id.0, row) {
-                            self.add(&mut page, None, (row, marks)).await?;
-                        }
-                        continue;
-                    }
-                    None => {}
+                let offset = at.filter(|it| contents.first <= *it);
+                at = at.map(|at| at + batches::span(&row.version));
+                if offset.is_some_and(|it| end <= it)
+                    && self.at_ms < row.version.stamp.0.time.physical_ms()
+                {
+                    break 'blocks;
                 }
-                self.add(&mut page, offset, (row, marks)).await?;
+                end = end.max(at.unwrap_or(0));
+                match &partitioning {
+                    _ if batches::is_hole(&row.version) => {}
+                    None => self.add(&mut lanes[0], offset, row, marks).await?,
+                    Some(grown) => {
+                        let child = grown.partition_of(&row.key) / self.keyspace.partitions;
+                        self.add(&mut lanes[child as usize], offset, of_child(row), marks).await?;
+                    }
+                }
             }
         }
-        if page.first.is_none() && !page.events.is_empty() {
-            self.send(std::mem::take(&mut page), None).await?;
+        // An earlier attempt has left out the lost offsets if a log goes beyond the backup.
+        let is_skipped = |lane: &&Lane<'_>| contents.end() < lane.reached;
+        let skipped_to = lanes.iter().find(is_skipped).map(|lane| lane.reached);
+        let last = if self.may_have_lost { skipped_to.unwrap_or(end + LOST_OFFSETS) } else { end };
+        for children in lanes.chunks_mut(CHILDREN) {
+            try_join_all(children.iter_mut().map(|lane| self.end(lane, end, last))).await?;
         }
-        page.first.get_or_insert(next);
-        self.send(page, Some(point.at_ms)).await?;
-        Ok(next)
+        Ok(last)
     }
 
-    /// Adds an event to the page, after sending that if it has no room.
-    async fn add(
-        &self,
-        page: &mut Page,
-        offset: Option<u64>,
-        (row, marks): (Row, Marks),
-    ) -> Result<(), Failure> {
-        let is_full =
-            self.page_bytes_max < page.bytes + row.size() || page.events.len() == CUT_EVENTS_MAX;
-        if !page.events.is_empty() && (is_full || page.first.is_some() != offset.is_some()) {
-            self.send(std::mem::take(page), None).await?;
+    async fn open_lanes(self, parent: u32, contents: &Contents) -> Result<Vec<Lane<'a>>, Failure> {
+        let parents = self.keyspace.partitions;
+        let count = self.grown.map_or(parents, KeyspaceSpec::log_count);
+        let payload_max = self.client.last_topology().payload_size_max;
+        // A page keeps its blocks in memory, so the pages of many children are sent early.
+        let share = PAGE_BYTES.1 * CHILDREN as u64 / u64::from(count / parents);
+        let bytes_max = payload_max.min(share).clamp(PAGE_BYTES.0, PAGE_BYTES.1);
+        let bytes_max = usize::try_from(bytes_max).unwrap_or_default();
+        let open =
+            |child| Lane::open(self.restore, child, contents.first, bytes_max, self.progress);
+        let children = stream::iter((parent..count).step_by(parents as usize));
+        let lanes: Vec<Lane<'_>> = children.map(open).buffered(CHILDREN).try_collect().await?;
+        if lanes.iter().any(|lane| !contents.continues(lane.reached)) {
+            return Err(Failure::Incomplete(format!(
+                "the backup does not continue partition {parent} of keyspace {}",
+                self.keyspace.name
+            )));
         }
-        (page.first, page.bytes) = (page.first.or(offset), page.bytes + row.size() + 1);
-        page.events.push((row, marks));
+        Ok(lanes)
+    }
+
+    /// Adds an event to a lane. It is from before the log if it has no offset.
+    async fn add(
+        self,
+        lane: &mut Lane<'_>,
+        offset: Option<u64>,
+        row: Row,
+        marks: Marks,
+    ) -> Result<(), Failure> {
+        match offset {
+            Some(offset) => lane.add_logged(offset, row, marks).await?,
+            None if is_stale_put(row.version.action, marks) => {}
+            None if Annotation::of(&row.version.attributes).role.is_log_only() => {
+                for row in batches::versions(self.keyspace.id.0, row) {
+                    lane.add_older(row).await?;
+                }
+            }
+            None => lane.add_older(row).await?,
+        }
         Ok(())
     }
 
-    /// Sends a page, with which the log ends if there is an `end_ms`.
-    async fn send(&self, page: Page, end_ms: Option<u64>) -> Result<BackupResponse, Failure> {
-        let (partition, count, events) =
-            (self.partition, page.events.len(), page.events.into_iter());
-        let request = match page.first {
-            None => BackupRequest::Load { partition, rows: events.map(|(row, _)| row).collect() },
-            Some(first) => BackupRequest::Log {
-                partition,
-                first,
-                events: events.map(|(row, marks)| (row, marks.into())).collect(),
-                end: end_ms.map(|ms| When::Time(ms).last().into()),
-            },
-        };
-        let response = self.restore.write(request).await?;
-        self.progress.add(count as u64, page.bytes as u64);
-        Ok(response)
+    /// Takes a log to the `end` of its events, and from there in one page to the offset `last`.
+    async fn end(self, lane: &mut Lane<'_>, end: u64, last: u64) -> Result<(), Failure> {
+        lane.skip_to(end).await?;
+        if end < last {
+            lane.flush().await?;
+            lane.skip_to(last).await?;
+        }
+        lane.end(self.at_ms).await
     }
+}
+
+/// An event as a child gets it. The events that a transaction has written in one partition form one
+/// append, and its later keys may now be in other children. So the append ends with each key.
+fn of_child(mut row: Row) -> Row {
+    let attributes = &row.version.attributes.0;
+    let annotation = Annotation::of(attributes);
+    let Part { after, key_after, .. } = annotation.part;
+    if key_after < after
+        && Attributes::decode(attributes).is_ok_and(|it| it.header(TRANSACTION_HEADER).is_some())
+    {
+        let part = Part { after: key_after, ..annotation.part };
+        let changed = Annotation { part, ..annotation }.attach(attributes);
+        row.version.attributes = WireAttributes(changed.expect("the annotation is no larger"));
+    }
+    row
 }

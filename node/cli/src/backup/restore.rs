@@ -4,49 +4,34 @@
 //!
 //! - Nothing is written before it is clear that no name is taken, and that the backup has the time.
 //! - Nodes have the erasures before any event, so no erased value reaches a disk.
-//! - Groups have their offsets, queues their state, and transactions their decisions, before clients see a keyspace.
-//! - The keyspace `default` is replaced only if it was never written to.
 //! - It succeeds only once no node lacks records of the restored logs.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
-
 use clap::Args;
-use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::json;
+use starling_client::Client;
 use starling_client::backup::Restore;
-use starling_client::{Client, ClientError, ErrorCode, Start, WireError};
 use starling_core::keyspaces::{DEFAULT_KEYSPACE, GROUPS, USERS};
-use starling_node::io::time::{Clock, utc};
-use starling_node::usage;
+use starling_node::io::time::utc;
 use starling_node::when::When;
-use starling_wire::{BackupRequest, KeyspaceState, KeyspaceStep};
+use starling_wire::{BackupRequest, KeyspaceState};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::TargetArg;
 use super::choice::Choice;
+use super::finish::{self, Finished, Plan, Replaced, check_unused, exists};
 use super::inheritance::Inheritance;
 use super::point::{Contents, Point};
 use super::progress::Progress;
-use super::replay::Replay;
 use super::series::Series;
-use super::settings;
-use super::system::{self, Restored};
+use super::shape::Shape;
 use super::target::Target;
 use super::transactions::Decided;
+use super::{settings, system};
 use crate::Failure;
 use crate::client::interrupt;
 use crate::erase;
 use crate::keyspace::find;
 use crate::output::{Out, count};
-
-/// Partitions that are restored at a time.
-const PARTITIONS: usize = 8;
-/// Every node takes a request of the first size, and one as large as its limit on payloads.
-const PAGE_BYTES: (u64, u64) = (120 << 10, 1 << 20);
-/// How long the replicas may take to fetch what their logs lack, and how often they are asked.
-const WHOLE_TIMEOUT: Duration = Duration::from_mins(5);
-const WHOLE_POLL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
@@ -67,6 +52,10 @@ pub(crate) struct RestoreArgs {
     /// cluster].
     #[arg(short, long, value_parser = clap::value_parser!(u8).range(1..=16))]
     replication: Option<u8>,
+    /// Restore the keyspace with this many partitions, a multiple of those that it had. Every event
+    /// keeps its offset. Needs -k.
+    #[arg(short, long, requires = "keyspaces")]
+    partitions: Option<u32>,
     /// Restore from this series of backups, for example because another series is damaged.
     #[arg(long, value_name = "NUMBER")]
     series: Option<u64>,
@@ -77,11 +66,12 @@ pub(crate) struct RestoreArgs {
 }
 
 /// A keyspace that is to be restored.
-struct Plan<'a> {
+struct Wanted<'a> {
     point: &'a Point<'a>,
     name: &'a str,
     source: u64,
     replication: Option<u8>,
+    shape: Shape,
     /// The id of the keyspace `default`, if this takes its place.
     replaces: Option<u64>,
 }
@@ -155,46 +145,24 @@ async fn restore(
     erasures: &Inheritance,
     at_ms: u64,
 ) -> Result<(), Failure> {
-    let plans = plan(client, out, args, points).await?;
+    let wanted = select(client, out, args, points).await?;
     let (offsets, users) = system::read(out, points).await?;
-    let mut decisions = Vec::with_capacity(plans.len());
-    for plan in &plans {
-        decisions.push(Decided::find(plan.point, &offsets).await?);
+    let mut decisions = Vec::with_capacity(wanted.len());
+    for keyspace in &wanted {
+        decisions.push(Decided::find(keyspace.point, &offsets).await?);
     }
-    let mut restored = Vec::with_capacity(plans.len());
-    for plan in &plans {
-        restored.push(begin(client, plan, erasures).await?);
+    let mut plans = Vec::with_capacity(wanted.len());
+    for (keyspace, decided) in wanted.iter().zip(decisions) {
+        let restore = begin(client, keyspace, erasures).await?;
+        let Wanted { point, name, shape, replaces, .. } = *keyspace;
+        let replaces = replaces.map(Replaced::UnusedDefault);
+        plans.push(Plan::new(point, name, restore, shape, replaces, decided)?);
     }
     let size =
         plans.iter().flat_map(|plan| plan.point.partitions.values()).map(Contents::size).sum();
     let progress = Progress::new(out, Some(size));
-    let filled = fill(client, &mut restored, &progress).await;
-    progress.clear();
-    filled?;
-    for (keyspace, decided) in restored.iter().zip(&decisions) {
-        delete_records(client, keyspace).await?;
-        decided.store(client, keyspace).await?;
-    }
-    let mut groups = BTreeSet::new();
-    let mut queues = 0;
-    for (then_ms, values) in &offsets {
-        let keyspaces: Vec<_> = restored.iter().filter(|it| it.point.at_ms == *then_ms).collect();
-        groups.extend(system::restore_groups(client, out, values, &keyspaces).await?);
-        queues += system::restore_queues(client, values, &keyspaces).await?;
-    }
-    let groups = groups.len() as u64;
-    for (plan, Restored { restore, .. }) in plans.iter().zip(&restored) {
-        if plan.replaces.is_some() {
-            check_unused(client).await?;
-        }
-        restore.finish(plan.replaces).await?;
-        if plan.point.keyspace.protected && args.name.is_none() {
-            client.step_keyspace(plan.name, restore.id(), KeyspaceStep::Protect(true)).await?;
-        }
-    }
-    for (plan, decided) in plans.iter().zip(&decisions) {
-        decided.wait(client, plan.name).await?;
-    }
+    let Finished { groups, queues } =
+        finish::reveal(client, out, &mut plans, &offsets, &progress).await?;
     let users = system::restore_users(client, out, users).await?;
     // Also those that an earlier attempt has restored.
     let all: Vec<&str> =
@@ -203,9 +171,9 @@ async fn restore(
         if args.repeat_erasures {
             erase::tell_consumers(client, keyspace).await?;
         }
-        create_indexes(client, out, keyspace, &point.keyspace.indexes).await?;
+        finish::create_indexes(client, out, keyspace, &point.keyspace.indexes).await?;
     }
-    await_whole_logs(client, &all).await?;
+    finish::await_whole_logs(client, &all).await?;
     let (events, bytes) = progress.done();
     let at = utc(at_ms);
     let names: Vec<&str> = plans.iter().map(|plan| plan.name).collect();
@@ -224,75 +192,16 @@ async fn restore(
     })
 }
 
-async fn create_indexes(
-    client: &Client,
-    out: Out,
-    keyspace: &str,
-    indexes: &[(String, String)],
-) -> Result<(), Failure> {
-    for (name, field) in indexes {
-        let fate = match client.keyspace(keyspace).index(name).create(field).await {
-            Ok(()) => "being built: see `starling index list`".to_owned(),
-            Err(ClientError::Refused(error)) => format!("left out: {error}"),
-            Err(error) => return Err(error.into()),
-        };
-        out.complain(&format!("index {name} of keyspace {keyspace} is {fate}"));
-    }
-    Ok(())
-}
-
-/// Lets the logs begin where they did. Earlier backups have the records that were deleted after them.
-async fn delete_records(client: &Client, restored: &Restored<'_>) -> Result<(), Failure> {
-    let Restored { point, name, restore, ends } = restored;
-    for (partition, start) in settings::starts(&point.keyspace) {
-        let before = ends.get(&partition).map_or(0, |end| start.min(*end));
-        if point.partitions.get(&partition).is_some_and(|it| it.first < before) {
-            let step = KeyspaceStep::DeleteRecords { partition, before };
-            client.step_keyspace(name, restore.id(), step).await?;
-        }
-    }
-    Ok(())
-}
-
-async fn await_whole_logs(client: &Client, names: &[&str]) -> Result<(), Failure> {
-    let clock = Clock::start();
-    while let Some(lack) = first_lack(client, names).await {
-        if WHOLE_TIMEOUT <= Duration::from_micros(clock.mono().0) {
-            return Err(Failure::Unhealthy(format!(
-                "the keyspaces are restored and in use, but {lack}. Keep the backup until all nodes are up and `starling status --wait-complete` succeeds"
-            )));
-        }
-        tokio::time::sleep(WHOLE_POLL).await;
-    }
-    Ok(())
-}
-
-/// Why the logs of these keyspaces are not known to be whole at all nodes.
-async fn first_lack(client: &Client, names: &[&str]) -> Option<String> {
-    if names.is_empty() {
-        return None;
-    }
-    let members = usage::members(client);
-    let answers = usage::gather(client, &members).await;
-    members.iter().find_map(|node| {
-        let Some(answer) = answers.get(node) else {
-            return Some(format!("node {node} does not say whether its logs are whole"));
-        };
-        let mut lacking = answer.keyspaces.iter().filter(|it| it.lacking_logs > 0);
-        let name = lacking.find(|it| names.contains(&it.name.as_str()))?.name.as_str();
-        Some(format!("node {node} still lacks records of keyspace {name}"))
-    })
-}
-
 /// The keyspaces that are still to be restored.
-async fn plan<'a>(
+async fn select<'a>(
     client: &Client,
     out: Out,
     args: &'a RestoreArgs,
     points: &'a [Point<'a>],
-) -> Result<Vec<Plan<'a>>, Failure> {
+) -> Result<Vec<Wanted<'a>>, Failure> {
     let (known, _) = client.keyspace_states().await?;
-    let mut plans = Vec::new();
+    let shape = Shape { partitions: args.partitions, lost_after_ms: None };
+    let mut wanted = Vec::new();
     for point in with_logs(points) {
         let keyspace = &point.keyspace;
         let name = args.name.as_deref().unwrap_or(&keyspace.name);
@@ -311,17 +220,18 @@ async fn plan<'a>(
             Some(_) if point.partitions.is_empty() => continue,
             Some(known) => check_unused(client).await.map(|()| Some(known.id))?,
         };
-        plans.push(Plan { point, name, source, replication: args.replication, replaces });
+        shape.settings(keyspace)?;
+        wanted.push(Wanted { point, name, source, replication: args.replication, shape, replaces });
     }
-    Ok(plans)
+    Ok(wanted)
 }
 
-async fn begin<'a>(
+async fn begin(
     client: &Client,
-    plan: &Plan<'a>,
+    wanted: &Wanted<'_>,
     erasures: &Inheritance,
-) -> Result<Restored<'a>, Failure> {
-    let Plan { point, name, source, replication, replaces } = *plan;
+) -> Result<Restore, Failure> {
+    let Wanted { point, name, source, replication, shape, replaces } = *wanted;
     let keyspace = &point.keyspace;
     let until_ms = point.at_ms;
     let replication = match (replication, replaces) {
@@ -329,52 +239,13 @@ async fn begin<'a>(
         (None, Some(_)) => Some(find(client, name).await?.settings().replication),
         _ => replication,
     };
-    let settings = keyspace.settings.0.clone().into();
+    let settings = shape.settings(keyspace)?.into();
     let begin =
         BackupRequest::Begin { source, settings, replication, until_ms, ttl_ms: keyspace.ttl_ms };
     let restore = Restore::begin(client, name, keyspace.id.0, begin).await?;
-    if let Some(contract) = &keyspace.contract {
-        client.restore_contract((name, restore.id()), contract.0.clone()).await?;
-    }
+    settings::restore_contract(client, keyspace, name, &restore).await?;
     erasures.apply(&restore, &keyspace.name, name).await?;
-    Ok(Restored { point, name, restore, ends: BTreeMap::new() })
-}
-
-/// Restores all partitions, and notes where their logs end.
-async fn fill(
-    client: &Client,
-    keyspaces: &mut [Restored<'_>],
-    progress: &Progress,
-) -> Result<(), Failure> {
-    let page_bytes_max = client.last_topology().payload_size_max.clamp(PAGE_BYTES.0, PAGE_BYTES.1);
-    let page_bytes_max = usize::try_from(page_bytes_max).unwrap_or_default();
-    let all = keyspaces.iter().enumerate().flat_map(|(index, Restored { point, restore, .. })| {
-        (0..point.keyspace.partitions).map(move |partition| async move {
-            let replay = Replay { restore, point, partition, page_bytes_max, progress };
-            replay.run().await.map(|end| (index, partition, end))
-        })
-    });
-    let ends: Vec<_> = stream::iter(all).buffer_unordered(PARTITIONS).try_collect().await?;
-    for (index, partition, end) in ends {
-        keyspaces[index].ends.insert(partition, end);
-    }
-    Ok(())
-}
-
-/// Checks that the keyspace `default` was never written to.
-async fn check_unused(client: &Client) -> Result<(), Failure> {
-    let changes = client.keyspace(DEFAULT_KEYSPACE).changes();
-    let mut changes = changes.from(Start::Earliest).follow(false).await?;
-    let is_unused =
-        changes.next().await?.is_none() && changes.cursor().offsets.values().all(|end| *end == 0);
-    if is_unused { Ok(()) } else { Err(exists(DEFAULT_KEYSPACE)) }
-}
-
-fn exists(name: &str) -> Failure {
-    let text = format!(
-        "keyspace {name} is in use, and is never overwritten: restore it under another name (-k NAME --as NEW), name only other keyspaces with -k, or drop it first"
-    );
-    ClientError::Refused(WireError::new(ErrorCode::KeyspaceExists, text)).into()
+    Ok(restore)
 }
 
 fn advise(failure: Failure) -> Failure {

@@ -80,6 +80,12 @@ impl<'a> Round<'a> {
         Ok(Self { client, out, at_gap, unfinished, keyspaces, indexes, omitted, failed, until_ms })
     }
 
+    /// Omits all keyspaces but the one with this id.
+    pub(super) fn keep_only(&mut self, id: u64) {
+        let others = self.keyspaces.extract_if(.., |it| it.id != id);
+        self.omitted.extend(others.map(|it| identity(&it)));
+    }
+
     /// The round that continues the logs of these keyspaces up to the same time in an earlier series.
     pub(super) fn bridge(&self, ids: &[u64]) -> Self {
         let (keyspaces, others): (Vec<_>, Vec<_>) =

@@ -69,6 +69,22 @@ impl<'a> Series<'a> {
         format!("{}/packs/{pack}", self.folder())
     }
 
+    /// Finds the manifests that were written since the series was listed. A listing would take ever
+    /// longer as the series grows.
+    pub(super) async fn refresh(&mut self) -> Result<(), Failure> {
+        while self.target.has(&self.manifest_name(self.last + 1)).await? {
+            self.last += 1;
+        }
+        Ok(())
+    }
+
+    /// The numbers of the series that a target may have after this one.
+    pub(super) async fn later_numbers(self) -> Result<Vec<u64>, Failure> {
+        let folders = self.target.folders().await?;
+        let numbers = folders.iter().filter_map(|it| it.strip_prefix("series-")?.parse().ok());
+        Ok(numbers.filter(|number| self.number < *number).collect())
+    }
+
     /// The numbers of the manifests that are there, in order.
     pub(super) async fn manifest_numbers(self) -> Result<Vec<u64>, Failure> {
         let number = |name: &String| {

@@ -3,7 +3,8 @@
 //! A backup knows only when they changed last. Before that, those of the backup before hold as far as
 //! anybody knows. Only the versions of a schema have times of their own.
 
-use starling_client::Contract;
+use starling_client::backup::Restore;
+use starling_client::{Client, ClientError, Contract};
 use starling_core::keyspaces::{KeyspaceSpec, Starts};
 use starling_node::io::time::utc;
 
@@ -53,6 +54,17 @@ fn grown(earlier: &Keyspace, later: &Keyspace, last_used: u32) -> Option<Keyspac
     spec.partitions = topic(later)?.0.partitions;
     let settings = Base64(spec.encode(&starts).into());
     Some(Keyspace { settings, partitions: later.partitions, ..earlier.clone() })
+}
+
+/// Gives the keyspace that is being restored under `name` the schemas and the owner of its backup.
+pub(super) async fn restore_contract(
+    client: &Client,
+    keyspace: &Keyspace,
+    name: &str,
+    restore: &Restore,
+) -> Result<(), ClientError> {
+    let Some(contract) = &keyspace.contract else { return Ok(()) };
+    client.restore_contract((name, restore.id()), contract.0.clone()).await
 }
 
 /// Where the logs of a keyspace begin because records were deleted.

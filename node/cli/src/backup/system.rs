@@ -8,15 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use starling_client::backup::Restore;
 use starling_client::{Client, ClientError, GroupOffset, GroupRefusal, KeyspaceSettings, Stamp};
 use starling_core::groups::records::{self, NO_OFFSET};
 use starling_core::keyspaces::{GROUPS, USERS};
+use starling_core::queues::growth::records_after_growth;
 use starling_core::queues::records::{holds_settings, restored_key};
 use starling_core::transactions::status::StatusKey;
 use starling_event::Action;
 use starling_node::io::time::utc;
 
+use super::finish::{Plan, Replaced};
 use super::partition::is_stale_put;
 use super::point::Point;
 use super::transactions::kept_status;
@@ -30,17 +31,6 @@ const WRITES_MAX: usize = 64;
 
 /// Keys and their values.
 pub(super) type Values = BTreeMap<Bytes, Bytes>;
-
-/// A keyspace whose logs are restored.
-#[derive(Debug)]
-pub(super) struct Restored<'a> {
-    pub(super) point: &'a Point<'a>,
-    /// Its name now, which may differ from that in the backup.
-    pub(super) name: &'a str,
-    pub(super) restore: Restore,
-    /// Where the log of each partition ends.
-    pub(super) ends: BTreeMap<u32, u64>,
-}
 
 /// Reads what the keyspace of the groups had at each restored time, and the users.
 pub(super) async fn read(
@@ -100,18 +90,28 @@ pub(super) async fn restore_groups(
     client: &Client,
     out: Out,
     values: &Values,
-    keyspaces: &[&Restored<'_>],
+    keyspaces: &[&Plan<'_>],
 ) -> Result<BTreeSet<String>, Failure> {
-    for Restored { point, restore, .. } in keyspaces {
+    for Plan { point, restore, .. } in keyspaces {
         if let Some(settings) = values.get(&records::topic_key(point.keyspace.id.0)) {
             client.create_keyspace(records::keyspace()).await?;
             client.keyspace(GROUPS).put(records::topic_key(restore.id()), settings.clone()).await?;
         }
     }
     let mut restored = BTreeSet::new();
-    'groups: for (group, offsets) in offsets(values, keyspaces) {
-        for offsets in offsets.chunks(OFFSETS_MAX) {
+    // A group of a keyspace that is replaced would be left with the offsets of the old one.
+    let is_replacing =
+        keyspaces.iter().any(|it| matches!(it.replaces, Some(Replaced::ReadOnly(_))));
+    'groups: for (group, [added, overwritten]) in offsets(values, keyspaces) {
+        // A growth may be repeated, and needs the offset of a parent until all its children have it.
+        for offsets in added.chunks(OFFSETS_MAX).chain(overwritten.chunks(OFFSETS_MAX)) {
             match client.group(group.as_str()).commit(offsets.to_vec()).await {
+                Err(ClientError::Group { refusal: GroupRefusal::NotEmpty, .. }) if is_replacing => {
+                    return Err(Failure::Usage(format!(
+                        "group {} has members: stop them, and run the command again",
+                        printable(group.as_bytes())
+                    )));
+                }
                 Err(error @ ClientError::Group { refusal: GroupRefusal::NotEmpty, .. }) => {
                     out.complain(&format!("its offsets are left out, because {error}"));
                     continue 'groups;
@@ -124,8 +124,9 @@ pub(super) async fn restore_groups(
     Ok(restored)
 }
 
-/// By group, its offsets in the restored keyspaces.
-fn offsets(values: &Values, keyspaces: &[&Restored<'_>]) -> BTreeMap<String, Vec<GroupOffset>> {
+/// By group, its offsets in the restored keyspaces: those of the partitions that a growth adds, and the
+/// others.
+fn offsets(values: &Values, keyspaces: &[&Plan<'_>]) -> BTreeMap<String, [Vec<GroupOffset>; 2]> {
     let stored = values.iter().filter(|(key, _)| key.starts_with(b"offset/"));
     let mut stored: Vec<_> =
         stored.filter_map(|(_, value)| records::decode_offset(value)).collect();
@@ -134,17 +135,20 @@ fn offsets(values: &Values, keyspaces: &[&Restored<'_>]) -> BTreeMap<String, Vec
     let by_place = |(group, _, it): (String, u64, GroupOffset)| {
         ((group, it.keyspace.clone(), it.partition), it)
     };
-    let mut groups: BTreeMap<String, Vec<GroupOffset>> = BTreeMap::new();
+    let mut groups: BTreeMap<String, [Vec<GroupOffset>; 2]> = BTreeMap::new();
     for ((group, ..), then) in stored.into_iter().map(by_place).collect::<BTreeMap<_, _>>() {
         let found = keyspaces.iter().find(|it| it.point.keyspace.id.0 == then.id);
-        let Some(Restored { point, name, restore, ends }) = found else { continue };
+        let Some(plan @ Plan { point, name, restore, ends, .. }) = found else { continue };
         // A topic of envelopes has a suffix.
         let suffix = then.keyspace.strip_prefix(point.keyspace.name.as_str()).unwrap_or_default();
         let keyspace = format!("{name}{suffix}").into();
         if let Some(&end) = ends.get(&then.partition).filter(|_| then.offset != NO_OFFSET) {
             let now =
                 GroupOffset { keyspace, id: restore.id(), offset: then.offset.min(end), ..then };
-            groups.entry(group).or_default().push(now);
+            let [added, overwritten] = groups.entry(group).or_default();
+            let children = plan.children(now.partition).skip(1);
+            added.extend(children.map(|partition| GroupOffset { partition, ..now.clone() }));
+            overwritten.push(now);
         }
     }
     groups
@@ -155,13 +159,15 @@ fn offsets(values: &Values, keyspaces: &[&Restored<'_>]) -> BTreeMap<String, Vec
 pub(super) async fn restore_queues(
     client: &Client,
     values: &Values,
-    keyspaces: &[&Restored<'_>],
+    keyspaces: &[&Plan<'_>],
 ) -> Result<u64, Failure> {
     let mut settings = Vec::new();
     let mut state = Vec::new();
-    for Restored { point, restore, .. } in keyspaces {
-        for (key, value) in values {
-            if let Some(key) = restored_key(key, point.keyspace.id.0, restore.id()) {
+    for Plan { point, restore, grown, .. } in keyspaces {
+        let (former, parents) = (point.keyspace.id.0, point.keyspace.partitions);
+        let split = grown.as_ref().map(|it| records_after_growth(values, former, parents, it));
+        for (key, value) in split.as_ref().unwrap_or(values) {
+            if let Some(key) = restored_key(key, former, restore.id()) {
                 let kind = if holds_settings(&key) { &mut settings } else { &mut state };
                 kind.push((key, value.clone()));
             }

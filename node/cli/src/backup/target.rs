@@ -128,6 +128,16 @@ impl Target {
         bytes.ok_or_else(|| self.damaged(object, "it is too large"))
     }
 
+    /// Whether an object exists.
+    pub(super) async fn has(&self, object: &str) -> Result<bool, Failure> {
+        let path = Path::from(object);
+        match repeat(self.timeout, async || self.store.head(&path).await).await {
+            Ok(_) => Ok(true),
+            Err(Error::NotFound { .. }) => Ok(false),
+            Err(error) => Err(self.failure("read", object, &error)),
+        }
+    }
+
     /// Reads a part of an object.
     pub(super) async fn get_range(
         &self,
@@ -188,6 +198,14 @@ impl Target {
         repeat(self.timeout, delete)
             .await
             .map_err(|error| self.failure("delete in", folder, &error))
+    }
+
+    /// Removes the directory of the target, unless something is left in it.
+    pub(super) fn remove_if_empty(&self) {
+        if let Place::Directory(root) = &self.place {
+            // That fails exactly if the directory is to stay.
+            let _ = std::fs::remove_dir(root);
+        }
     }
 
     /// The failure for an object that is not as it was written.

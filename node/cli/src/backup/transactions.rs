@@ -12,15 +12,15 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use starling_client::{Client, HybridTime, RequestId, Stamp, TransactionError};
 use starling_core::groups::records;
-use starling_core::keyspaces::GROUPS;
+use starling_core::keyspaces::{GROUPS, KeyspaceSpec};
 use starling_core::peer::WireEffect;
 use starling_core::transactions::status::{Commit, NamedLock, Status, StatusKey};
 use starling_event::{Action, Event, KeyspaceId, Lock, is_lock_key};
 use starling_node::io::time::utc;
-use starling_wire::{KeyspaceSettings, Row, codec};
+use starling_wire::Row;
 
 use super::point::{Contents, Point};
-use super::system::{Restored, Values};
+use super::system::Values;
 use crate::Failure;
 use crate::output::printable;
 
@@ -35,8 +35,8 @@ impl Decided {
     /// Finds the decisions. `system` has what the keyspace of the statuses had at each restored time.
     pub(super) async fn find(point: &Point<'_>, system: &[(u64, Values)]) -> Result<Self, Failure> {
         let mut decided = Self::default();
-        let settings = codec::decode::<KeyspaceSettings>(&point.keyspace.settings.0);
-        if settings.is_ok_and(|it| !it.conditional_only) {
+        let settings = KeyspaceSpec::decode(&point.keyspace.settings.0);
+        if settings.is_some_and(|(spec, _)| !spec.is_ordered() || spec.is_read_only) {
             return Ok(decided);
         }
         if point.lacks_statuses {
@@ -100,17 +100,13 @@ impl Decided {
         })
     }
 
-    /// Tells the nodes which locks of the restored keyspace commit.
-    pub(super) async fn store(
-        &self,
-        client: &Client,
-        restored: &Restored<'_>,
-    ) -> Result<(), Failure> {
+    /// Tells the nodes which locks of the restored keyspace with this id commit.
+    pub(super) async fn store(&self, client: &Client, id: u64) -> Result<(), Failure> {
         if self.0.is_empty() {
             return Ok(());
         }
         client.create_keyspace(records::keyspace()).await?;
-        let (statuses, id) = (client.keyspace(GROUPS), restored.restore.id());
+        let statuses = client.keyspace(GROUPS);
         let puts = self.0.iter().map(|(transaction, (decided, locks))| {
             let moved = |it: &NamedLock| NamedLock {
                 keyspace: id,

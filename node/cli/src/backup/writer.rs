@@ -20,6 +20,7 @@ use super::manifest::{Base64, Hex, Keyspace, Manifest};
 use super::progress::Progress;
 use super::round::Round;
 use super::series::Series;
+use super::standby::former_of;
 use crate::Failure;
 
 /// Blocks that wait while a pack is written.
@@ -183,7 +184,7 @@ impl<'a> Writer<'a> {
             created_ms: state.created_ms,
             since_ms: tips.map(|(_, tip)| tip.since_ms).fold(state.created_ms, u64::max),
             changed_ms: None,
-            former: state.former.map(Hex),
+            former: former_of(state).map(Hex),
             indexes: indexes.map(|it| (it.name.clone(), it.field.clone())).collect(),
         };
         let changed_ms = match self.keyspaces.get(&state.id) {

@@ -17,7 +17,8 @@ use starling_wire::{Response, RingResponse};
 use super::task::{PendingChange, ProposalWork};
 use crate::base::error::Refusal;
 use crate::keyspaces::{
-    Capacity, Change, Import, Keyspace, Keyspaces, LifecycleStep, RingChange, Step, stamped,
+    Capacity, Change, Import, Keyspace, Keyspaces, LifecycleStep, RingChange, StandbyChange, Step,
+    stamped,
 };
 use crate::runtime::kernel::Kernel;
 use crate::topology::ring::Ring;
@@ -58,6 +59,9 @@ pub(super) fn make(
             }) if disks != kernel.storing_disks()
                 && !mutation::is(Mutation::SwitchAfterNewDisk) =>
             {
+                Err(Refusal::KeyspacesBusy)
+            }
+            Change::Seal(step) if step.disks != kernel.storing_disks() => {
                 Err(Refusal::KeyspacesBusy)
             }
             _ => next.apply_within(
@@ -131,6 +135,10 @@ pub(super) fn answer(kernel: &mut Kernel, pending: PendingChange, nodes: Result<
         Change::Lifecycle { name, step: LifecycleStep::Restore { .. }, .. } => {
             changed(keyspaces.restoring(&name))
         }
+        Change::Standby(StandbyChange::Begin { spec, .. }) => {
+            changed(keyspaces.restoring(&spec.name))
+        }
+        Change::Standby(_) | Change::Seal(_) => changed(None),
         Change::Lifecycle { id, .. } | Change::Alter { id: Some(id), .. } => {
             changed(keyspaces.get_id(id))
         }

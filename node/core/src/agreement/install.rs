@@ -64,6 +64,8 @@ pub(crate) struct Keep {
     kept: Kept,
     /// What it stores, if that is of a later epoch.
     next: Option<Box<Decided>>,
+    /// The revision of the kernel's keyspaces when it began to store them.
+    revision: u64,
 }
 
 impl Keep {
@@ -250,7 +252,7 @@ impl Agreement {
     /// Stores the keyspaces, and tells storage which ones to keep events of.
     pub(super) fn keep_keyspaces(&mut self, kernel: &Kernel, waiter: Waiter) {
         let kept = Kept::Not { from: kernel.now.mono };
-        self.operations.launch(Task::Keep(Keep { waiter, kept, next: None }));
+        self.operations.launch(Task::Keep(Keep { waiter, kept, next: None, revision: 0 }));
     }
 
     /// Tells the waiter that the keyspaces are on disk; if they are not, it times out.
@@ -286,6 +288,7 @@ impl Agreement {
                     kernel.limits.topic_history_ms,
                 ));
                 keep.next = self.next.clone().map(Box::new);
+                keep.revision = kernel.keyspaces_revision;
                 let (stamp, keyspaces) = match &keep.next {
                     Some(next) => (next.stamp, &next.keyspaces),
                     None => (kernel.keyspaces_stamp, &kernel.keyspaces),
@@ -312,6 +315,9 @@ impl Agreement {
             Kept::Asked { .. } => Next::Wait(None),
             Kept::Done | Kept::Poisoned => {
                 let is_kept = matches!(keep.kept, Kept::Done);
+                if is_kept && keep.next.is_none() {
+                    self.kept_revision = self.kept_revision.max(Some(keep.revision));
+                }
                 match keep.next.take() {
                     Some(next) if is_kept => self.stored.push((*next, keep.waiter)),
                     _ => self.tell_waiter(kernel, keep.waiter, is_kept),

@@ -84,6 +84,18 @@ pub(crate) struct Agreement {
     /// When to look whether dropped keyspaces are to be purged.
     look_at: Instant,
     last_value: LastValue,
+    /// The latest revision of the kernel's keyspaces that is on this node's disk.
+    kept_revision: Option<u64>,
+    /// The clients whose changes have begun seals. `Seals` takes them over.
+    pub(crate) seal_waiters: Vec<SealWaiter>,
+}
+
+/// A client that is answered once the seal of a keyspace has ended.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SealWaiter {
+    pub(crate) client: Client,
+    pub(crate) keyspace: KeyspaceId,
+    pub(crate) deadline: Instant,
 }
 
 impl Agreement {
@@ -101,6 +113,8 @@ impl Agreement {
             has_step: false,
             look_at: kernel.now.mono,
             last_value: LastValue::default(),
+            kept_revision: None,
+            seal_waiters: Vec::new(),
             operations: Operations::new(ids),
             pending: VecDeque::new(),
             expire_at: None,
@@ -114,6 +128,11 @@ impl Agreement {
         }
         agreement.keep_keyspaces(kernel, Waiter::Nobody);
         Ok(agreement)
+    }
+
+    /// Whether this revision of the kernel's keyspaces, or a later one, is on this node's disk.
+    pub(crate) fn has_kept(&self, revision: u64) -> bool {
+        Some(revision) <= self.kept_revision
     }
 
     /// The number of clients' changes that wait for their turn.
@@ -172,7 +191,7 @@ impl Agreement {
     }
 
     /// Queues a change that no client waits for.
-    fn queue_own(&mut self, kernel: &Kernel, change: Change) {
+    pub(crate) fn queue_own(&mut self, kernel: &Kernel, change: Change) {
         let deadline = kernel.now.mono.plus_ms(STEP_TIMEOUT_MS);
         self.queue(PendingChange::new(None, change, deadline, Limit::NONE));
     }
@@ -184,6 +203,13 @@ impl Agreement {
 
     fn answer(&mut self, kernel: &mut Kernel, pending: PendingChange, nodes: Result<u32, Refusal>) {
         self.has_step &= pending.client.is_some() || !matches!(pending.change, Change::Ring(_));
+        if let (Change::Alter { id: Some(keyspace), alteration, .. }, Some(client), Ok(_)) =
+            (&pending.change, pending.client, &nodes)
+            && alteration.may_seal()
+        {
+            let (keyspace, deadline) = (*keyspace, pending.deadline);
+            return self.seal_waiters.push(SealWaiter { client, keyspace, deadline });
+        }
         changes::answer(kernel, pending, nodes);
     }
 

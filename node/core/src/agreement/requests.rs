@@ -15,7 +15,9 @@ use crate::base::error::Refusal;
 use crate::base::types::Client;
 use crate::keyspaces::settings::ENVELOPES_SUFFIX;
 use crate::keyspaces::settings::require;
-use crate::keyspaces::{Alteration, Change, Fingerprint, Keyspace, KeyspaceSpec, LifecycleStep};
+use crate::keyspaces::{
+    Alteration, Change, Fingerprint, Keyspace, KeyspaceSpec, LifecycleStep, WriteRule, is_internal,
+};
 use crate::runtime::kernel::{Kernel, known_part};
 use crate::topology::format::Features;
 
@@ -130,16 +132,23 @@ fn change_of(kernel: &Kernel, request: Request) -> Result<Change, Refusal> {
 enum Setting {
     Ttl(Option<u64>),
     CompactedLog(bool),
+    Ordered(bool),
+    ConditionalOnly(bool),
+    ReadOnly(bool),
 }
 
 impl Setting {
     fn of(kernel: &Kernel, KeyspaceOption { tag, value }: KeyspaceOption) -> Result<Self, Refusal> {
+        let sealing = |setting| kernel.require(Features::has_seals).map(|()| setting);
         match (tag, value) {
             (KeyspaceOption::TTL_MS, _) => Ok(Self::Ttl(Some(value).filter(|ms| *ms != 0))),
             (KeyspaceOption::COMPACTED_LOG, 0 | 1) => {
                 kernel.require(Features::has_compacted_logs)?;
                 Ok(Self::CompactedLog(value == 1))
             }
+            (KeyspaceOption::ORDERED, 0 | 1) => sealing(Self::Ordered(value == 1)),
+            (KeyspaceOption::CONDITIONAL_ONLY, 0 | 1) => sealing(Self::ConditionalOnly(value == 1)),
+            (KeyspaceOption::READ_ONLY, 0 | 1) => sealing(Self::ReadOnly(value == 1)),
             _ => Err(Refusal::KeyspaceSettingsInvalid(
                 "the node does not know an option of the keyspace: upgrade the nodes",
             )),
@@ -149,7 +158,7 @@ impl Setting {
 
 fn create(
     kernel: &Kernel,
-    settings: KeyspaceSettings,
+    mut settings: KeyspaceSettings,
     layout: Layout,
     options: &[Setting],
 ) -> Result<Change, Refusal> {
@@ -162,10 +171,14 @@ fn create(
     }
     let mut ttl_ms = None;
     let mut is_compacted = false;
+    let mut is_ordered = false;
     for option in options {
         match *option {
             Setting::Ttl(ms) => ttl_ms = ms,
             Setting::CompactedLog(is_on) => is_compacted = is_on,
+            Setting::Ordered(is_on) => is_ordered = is_on,
+            Setting::ConditionalOnly(is_on) => settings.conditional_only = is_on,
+            Setting::ReadOnly(is_on) => require(!is_on, "a new keyspace cannot be read-only")?,
         }
     }
     if ttl_ms.is_some() {
@@ -181,6 +194,10 @@ fn create(
     }
     if is_compacted {
         spec.set_compaction(true, kernel.limits.topic_history_ms);
+    }
+    if is_ordered && !spec.is_ordered() {
+        require(!is_internal(&spec.name), "the cluster's own keyspaces cannot be ordered")?;
+        spec.writes = WriteRule::Ordered;
     }
     // The defaults stay open, because the members may change before this is decided.
     check_partitions(kernel, spec.clone().complete(members)?.log_count())?;
@@ -206,6 +223,9 @@ fn change_of_step(
         KeyspaceStep::Ttl(ttl_ms) => Alteration::Ttl(ttl_ms),
         KeyspaceStep::Set(option) => match Setting::of(kernel, option)? {
             Setting::Ttl(ttl_ms) => Alteration::Ttl(ttl_ms),
+            Setting::Ordered(is_on) => Alteration::Ordered(is_on),
+            Setting::ConditionalOnly(is_on) => Alteration::ConditionalOnly(is_on),
+            Setting::ReadOnly(is_on) => Alteration::ReadOnly(is_on),
             Setting::CompactedLog(is_compacted) => {
                 Alteration::CompactLog { is_compacted, node_ms: kernel.limits.topic_history_ms }
             }

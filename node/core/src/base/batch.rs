@@ -113,6 +113,9 @@ pub enum Rejected {
     Fenced,
     /// The batch is valid, but the cluster's format has no appends yet. Nothing was written.
     OldFormat,
+    /// The keyspace no longer takes these records, but an earlier attempt may have written some. If
+    /// several batches were joined, each has to be sent alone to get its own answer.
+    Partly,
     /// As for any write.
     Refused(Refusal),
 }

@@ -295,12 +295,34 @@ pub enum Refusal {
     KeyLocked,
     /// Nothing happened.
     #[error(
-        "keyspace {name:?} also takes plain writes, which no transaction can hold back: use a conditional-only keyspace (starling keyspace create --conditional-only), and copy the data with starling export and import"
+        "keyspace {name:?} also takes plain writes, which no transaction can hold back: make it ordered (starling keyspace alter --ordered)"
     )]
-    NotConditionalOnly {
+    NotOrdered {
         /// The name of the keyspace.
         name: String,
     },
+    /// Nothing happened.
+    #[error(
+        "{}: {name:?} takes writes again after `starling keyspace alter --writable`",
+        starling_wire::READ_ONLY
+    )]
+    ReadOnly {
+        /// The name of the keyspace.
+        name: String,
+    },
+    /// Nothing happened for this attempt.
+    #[error("the keyspace is becoming ordered or read-only, which needs all nodes: try again")]
+    Sealing,
+    /// Nothing happened for this attempt.
+    #[error(
+        "writes wait while the keyspace gets more partitions: try again, and if this lasts, repeat `starling keyspace grow`"
+    )]
+    Growing,
+    /// The setting has changed, but writes from before MAY still take effect.
+    #[error(
+        "the change is stored, and finishes by itself once {0}: repeat the command to wait for that"
+    )]
+    SealUnfinished(String),
     /// Nothing happened.
     #[error("step {0}: {1}")]
     InStep(usize, Box<Refusal>),
@@ -347,7 +369,8 @@ impl Refusal {
             | Self::Unfit(_)
             | Self::SchemaInvalid(_)
             | Self::BreakingChange(_)
-            | Self::NotConditionalOnly { .. }
+            | Self::NotOrdered { .. }
+            | Self::ReadOnly { .. }
             | Self::KeyspacesFull
             | Self::NotImporting
             | Self::Lifecycle(_)
@@ -372,6 +395,8 @@ impl Refusal {
             Self::Overloaded { .. }
             | Self::NotAsked
             | Self::KeyLocked
+            | Self::Sealing
+            | Self::Growing
             | Self::PastUnsettled
             | Self::Undecided(_)
             | Self::KeyNotPlaced
@@ -380,7 +405,9 @@ impl Refusal {
             | Self::TooLate
             | Self::NoStamp => ErrorCode::Overloaded,
             Self::Unavailable { .. } | Self::ImportNeeds(_) => ErrorCode::Unavailable,
-            Self::Timeout { .. } | Self::KeyspaceTimeout { .. } => ErrorCode::Timeout,
+            Self::Timeout { .. } | Self::KeyspaceTimeout { .. } | Self::SealUnfinished(_) => {
+                ErrorCode::Timeout
+            }
             Self::Failed { .. } | Self::Lost { .. } | Self::Unconfirmed(_) => ErrorCode::Failed,
             Self::Refused { outcome } => code_of_outcome(*outcome),
             Self::StoragePoisoned => ErrorCode::StoragePoisoned,

@@ -58,24 +58,9 @@ impl Core {
             PeerMessage::Queue { .. }
             | PeerMessage::QueueDone { .. }
             | PeerMessage::Locks(_)
-            | PeerMessage::Awaited { .. }
-                if !kernel.cluster.is_member(from) =>
-            {
-                return;
-            }
-            PeerMessage::Queue { op, queue, request } => {
-                return self.queues.serve(kernel, from, op, queue, request);
-            }
-            PeerMessage::QueueDone { op, answer } => {
-                return self.queues.handle_answer(kernel, from, op, answer);
-            }
-            PeerMessage::Locks(notice) => {
-                return self.transactions.handle_notice(kernel, &mut self.writes, from, notice);
-            }
-            PeerMessage::Awaited { keyspaces } => {
-                let keyspaces = keyspaces.0.into_iter().map(KeyspaceId);
-                return self.cuts.pace.demand.extend(kernel.now.mono, keyspaces);
-            }
+            | PeerMessage::SealPoll(_)
+            | PeerMessage::SealConfirmed { .. }
+            | PeerMessage::Awaited { .. } => return self.hear_member(from, message),
             PeerMessage::KeyspacesKept { op } => (op, Reply::KeyspacesKept),
             PeerMessage::Write { .. }
             | PeerMessage::Read { .. }
@@ -97,6 +82,34 @@ impl Core {
                 kernel.membership.handle_answer(from);
             }
             self.deliver(op, from, reply);
+        }
+    }
+
+    /// A message that counts only if its sender is a member of the cluster.
+    fn hear_member(&mut self, from: NodeId, message: PeerMessage) {
+        let kernel = &mut self.kernel;
+        if !kernel.cluster.is_member(from) {
+            return;
+        }
+        match message {
+            PeerMessage::Queue { op, queue, request } => {
+                self.queues.serve(kernel, from, op, queue, request);
+            }
+            PeerMessage::QueueDone { op, answer } => {
+                self.queues.handle_answer(kernel, from, op, answer);
+            }
+            PeerMessage::Locks(notice) => {
+                self.transactions.handle_notice(kernel, &mut self.writes, from, notice);
+            }
+            PeerMessage::Awaited { keyspaces } => {
+                let keyspaces = keyspaces.0.into_iter().map(KeyspaceId);
+                self.cuts.pace.demand.extend(kernel.now.mono, keyspaces);
+            }
+            PeerMessage::SealPoll(poll) => self.seals.handle_poll(from, poll),
+            PeerMessage::SealConfirmed { poll, fence } => {
+                self.seals.handle_confirmed(from, poll, fence.0);
+            }
+            _ => {}
         }
     }
 

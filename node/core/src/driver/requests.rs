@@ -9,6 +9,7 @@ use std::sync::Arc;
 use starling_wire::{Header, NodeLoad, Request, Response, UsersStatus};
 
 use crate::Core;
+use crate::admin::backups::standbys;
 use crate::admin::status::{self, Subject};
 use crate::base::error::Refusal;
 use crate::base::types::Client;
@@ -41,8 +42,7 @@ impl Core {
             // No epoch check here: a client with an outdated epoch needs this to find the new
             // routes.
             Request::Topology { tables } => {
-                let topology = status::topology(kernel, tables);
-                answer(kernel, client, Response::Topology(topology))
+                answer(kernel, client, Response::Topology(status::topology(kernel, tables)))
             }
             Request::Status => status.handle(kernel, client, Subject::Status),
             Request::Usage => status.handle(kernel, client, Subject::Usage),
@@ -70,6 +70,9 @@ impl Core {
             Request::Backup { .. } | Request::BackupTaken { .. } => {
                 let subsystems = (agreement, &self.comparisons);
                 self.backups.handle(kernel, subsystems, client, &header, request)
+            }
+            Request::Standby(request) => {
+                standbys::handle(kernel, agreement, client, &header, request)
             }
             Request::Group { .. }
             | Request::Queue { .. }

@@ -37,6 +37,7 @@ use crate::requests::writes::Writes;
 use crate::runtime::kernel::Kernel;
 use crate::runtime::operations::{OperationIds, operation_of};
 use crate::runtime::work::Table;
+use crate::seals::Seals;
 use crate::serving::Serving;
 use crate::serving::logs::ServingLogs;
 use crate::topology::admission::Admission;
@@ -104,7 +105,7 @@ subsystems! {
         check: core.writes.invariants(),
     }
     producers: Producers = Producers::new(ids) => {
-        tables: [operations],
+        tables: [operations, recalls],
         pending: core.writes.has_appended(),
         turn: core.producers.drive(&mut core.kernel, &mut core.writes),
     }
@@ -145,6 +146,12 @@ subsystems! {
             moves.handle_timeout(kernel, link, agreement, Others { comparisons, handoff, writes });
         },
         check: core.moves.invariants(&core.kernel),
+    }
+    seals: Seals = Seals::default() => {
+        pending: core.seals.has_work(&core.kernel, &core.agreement, &core.writes),
+        turn: core.drive_seals(),
+        timer: core.seals.poll_timeout(),
+        timeout: core.seals.handle_timeout(core.kernel.now.mono),
     }
     handoff: Handoff = Handoff::new(&kernel, ids) => {
         tables: [operations],

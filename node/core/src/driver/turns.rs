@@ -10,6 +10,7 @@ use crate::logs::cuts::CutsOutput;
 use crate::logs::log_link::Requester;
 use crate::peer::PeerMessage;
 use crate::repair::bootstrap;
+use crate::seals;
 use crate::topology::admission;
 use crate::topology::disks::DisksOutput;
 use crate::topology::format::FormatOutput;
@@ -64,6 +65,7 @@ impl Core {
                 Requester::Sweep(number) => {
                     self.moves.handle_answer(kernel, cuts, number, answered);
                 }
+                Requester::Seal(_) => self.seals.handle_answer(kernel, cuts, answered),
                 Requester::Backfill => {
                     self.backfill.handle_answer(kernel, &mut self.link, answered);
                 }
@@ -132,6 +134,14 @@ impl Core {
 
     pub(super) fn are_watermarks_due(&self) -> bool {
         self.subscriptions.poll_timeout().is_some_and(|at| at <= self.kernel.now.mono)
+    }
+
+    pub(super) fn drive_seals(&mut self) {
+        let Self { kernel, seals, agreement, link, handoff, writes, .. } = self;
+        let (producers, erasing, comparisons) = (&self.producers, &self.erasing, &self.comparisons);
+        let mut others =
+            seals::Others { agreement, link, handoff, writes, producers, erasing, comparisons };
+        seals.drive(kernel, &mut others);
     }
 
     pub(super) fn drive_status(&mut self) {

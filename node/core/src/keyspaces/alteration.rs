@@ -9,7 +9,9 @@ use starling_clock::Stamp;
 use starling_storage::KeyspaceId;
 use starling_wire::{KeyspaceSetting, RingEdit};
 
-use super::{Capacity, Keyspace, KeyspaceSpec, Keyspaces, Kind, RingChange, system};
+use super::{
+    Capacity, Keyspace, KeyspaceSpec, Keyspaces, Kind, RingChange, WriteRule, seal, system,
+};
 use crate::base::error::Refusal;
 use crate::base::limits::{OFFSET_MAX, STARTS_MAX};
 
@@ -42,9 +44,20 @@ pub enum Alteration {
     CompactWithin(Option<u64>),
     /// Let the log of this partition begin at this offset.
     DeleteRecords(u32, u64),
+    /// Refuse all writes, or no longer.
+    ReadOnly(bool),
+    /// Put all writes through the logs. `false` only checks that the keyspace is not ordered.
+    Ordered(bool),
+    /// Make it ordered and refuse writes without a condition, or accept those again.
+    ConditionalOnly(bool),
 }
 
 impl Alteration {
+    /// Whether it may begin a seal, for whose end its client waits.
+    pub(crate) fn may_seal(&self) -> bool {
+        matches!(self, Self::ReadOnly(true) | Self::Ordered(true) | Self::ConditionalOnly(true))
+    }
+
     /// The number of replicas that it asks for.
     pub(super) fn replication(&self) -> Option<u8> {
         let Self::Settings(changes) = self else { return None };
@@ -109,7 +122,21 @@ impl Keyspaces {
         if !known.is_live() && !is_restore {
             return Err(Refusal::KeyspaceDropped);
         }
-        let altered = self.altered(known, alteration)?;
+        let rule = known.settings.writes;
+        let altered = match (alteration, rule) {
+            (&Alteration::ReadOnly(is_read_only), _) => {
+                self.with_access(known, is_read_only, stamp)
+            }
+            (Alteration::Ordered(true), WriteRule::Plain)
+            | (Alteration::ConditionalOnly(false), WriteRule::ConditionalOnly) => {
+                seal::with_rule(known, WriteRule::Ordered, stamp)
+            }
+            (Alteration::Ordered(false), _) => seal::with_rule(known, WriteRule::Plain, stamp),
+            (Alteration::ConditionalOnly(true), _) => {
+                seal::with_rule(known, WriteRule::ConditionalOnly, stamp)
+            }
+            _ => self.altered(known, alteration),
+        }?;
         let before = self.target_replication(known);
         let replication = alteration.replication().unwrap_or(before);
         if let Alteration::Settings(_) = alteration {
@@ -153,6 +180,11 @@ impl Keyspaces {
                 spec.check()?;
                 spec.check_kind()?;
             }
+            // The caller has handled these wherever they change something.
+            (
+                Alteration::ReadOnly(_) | Alteration::Ordered(_) | Alteration::ConditionalOnly(_),
+                _,
+            ) => {}
             (&Alteration::Protect(is_protected), _) => next.lifecycle.is_protected = is_protected,
             (&Alteration::DeleteRecords(partition, before), _) => {
                 if known.partitions() <= partition || OFFSET_MAX < before {

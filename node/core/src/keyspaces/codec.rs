@@ -61,7 +61,10 @@ const MAKER_SIZE: usize = 16;
 const KEYSPACE_SIZE_MAX: usize =
     2 * Stamp::SIZE + 2 + settings::SIZE_MAX + 8 + Import::SIZE + Lifecycle::SIZE_MAX;
 
-const _: () = assert!(settings::SIZE_MAX + 31 + 12 * STARTS_MAX <= u16::MAX as usize);
+const _: () = assert!(
+    settings::SIZE_MAX + 36 + 12 * STARTS_MAX + prefix::ANCESTOR_SIZE * KeyspaceSpec::ANCESTORS_MAX
+        <= u16::MAX as usize
+);
 // Far more nodes than any cluster has can create keyspaces before the value is too large.
 const _: () = assert!(Capacity::NEWEST.fits(MEMBERS_MAX / 8, KEYSPACES_MAX, 0));
 // A ring of hundreds of members has room for the longest histories of its two placements.
@@ -100,12 +103,14 @@ impl Capacity {
 }
 
 impl Keyspaces {
-    /// How many keyspaces of the largest size would take as much room as these do with their contracts.
+    /// How many keyspaces of the largest size would take as much room as these do with their contracts and
+    /// ancestors.
     pub(super) fn room_taken(&self) -> usize {
         // A contract follows the id of its keyspace and its own size, and the first one also a head.
         let sizes = self.by_id.values().map(|it| it.contract.encoded().len());
         let bytes: usize = sizes.filter(|size| *size > 0).map(|size| size + 8 + 4 + 5).sum();
-        self.by_id.len() + bytes.div_ceil(KEYSPACE_SIZE_MAX)
+        let ancestors: usize = self.by_id.values().map(|it| it.settings.ancestors.len()).sum();
+        self.by_id.len() + (bytes + ancestors * prefix::ANCESTOR_SIZE).div_ceil(KEYSPACE_SIZE_MAX)
     }
 
     /// Encodes the keyspaces for gossip and disk.

@@ -13,7 +13,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use starling_clock::Stamp;
 use starling_event::{Action, Event};
-use starling_schema::{Contract, Schema, Violation};
+use starling_schema::{Contract, Schema};
 use starling_storage::batch::Batch;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -97,20 +97,6 @@ impl Keyspace {
     /// The number of the schema's newest version; 0 if it has never had one.
     pub fn schema_version(&self) -> u32 {
         self.contract.version
-    }
-
-    /// Checks the events of a client's write. A repeated write may have happened under an earlier schema,
-    /// so it is not refused yet. Its violation is returned instead: the caller must then write nothing,
-    /// and refuse the write unless it finds an earlier attempt.
-    pub(crate) fn check_write(
-        &self,
-        events: &[Event],
-        is_repeated: bool,
-    ) -> Result<Option<Box<Violation>>, Refusal> {
-        match events.iter().try_for_each(|event| self.check_values(event)) {
-            Err(Refusal::Unfit(violation)) if is_repeated => Ok(Some(violation)),
-            result => result.map(|()| None),
-        }
     }
 
     /// Checks a client's event against the schema: the value of a put, or those of a producer's batch.

@@ -18,8 +18,9 @@ use std::sync::Arc;
 
 use starling_clock::Stamp;
 use starling_storage::KeyspaceId;
+use starling_wire::StandbyPhase;
 
-use super::{Capacity, DEFAULT_KEYSPACE, Import, Keyspace, KeyspaceSpec, Keyspaces};
+use super::{Capacity, DEFAULT_KEYSPACE, Import, Keyspace, KeyspaceSpec, Keyspaces, Seal, Standby};
 use crate::base::error::Refusal;
 
 /// What has happened to a keyspace since it was created.
@@ -34,6 +35,10 @@ pub struct Lifecycle {
     /// The keyspace's id has the same upper 32 bits as `former`. The generated keys of records
     /// begin with those bits, so the restored records keep their keys.
     pub keeps_record_keys: bool,
+    /// Set while the keyspace is becoming ordered or read-only.
+    pub seal: Option<Seal>,
+    /// Set while the keyspace is being restored as a standby.
+    pub standby: Option<Standby>,
 }
 
 /// Where a keyspace is in its lifecycle. Times are in milliseconds since the Unix epoch.
@@ -82,14 +87,29 @@ pub enum LifecycleStep {
         /// See [`Lifecycle::keeps_record_keys`].
         keeps_record_keys: bool,
     },
-    /// Finish a restore by making the keyspace live. A keyspace named `default` replaces the live
-    /// one with this id.
+    /// Finish a restore by making the keyspace live. It replaces the live keyspace with this id if
+    /// that is `default`, or if a standby takes the place of a read-only keyspace.
     Reveal(Option<KeyspaceId>),
     /// Record that these keyspaces are backed up to this time, in milliseconds.
     BackedUp(Vec<KeyspaceId>, u64),
 }
 
 impl Keyspace {
+    /// An empty keyspace that is to be filled from the backup `source`.
+    pub(super) fn to_restore(
+        spec: &KeyspaceSpec,
+        source: u64,
+        lifecycle: Lifecycle,
+        stamp: Stamp,
+        members: usize,
+    ) -> Result<Self, Refusal> {
+        spec.check_kind()?;
+        spec.check_ttl(spec.ttl_ms)?;
+        let import = Some(Import { source, began: stamp.time, ended: None });
+        let keyspace = Self { import, ..Self::new(spec.clone().complete(members)?, stamp, stamp) };
+        Ok(keyspace.with_lifecycle(lifecycle))
+    }
+
     /// Sets the lifecycle, and adjusts the id if [`Lifecycle::keeps_record_keys`] is set.
     pub(super) fn with_lifecycle(self, lifecycle: Lifecycle) -> Self {
         let upper = lifecycle.former.filter(|_| lifecycle.keeps_record_keys).unwrap_or(self.id);
@@ -198,15 +218,11 @@ impl Keyspaces {
                 if stamp.time.physical_ms() <= until_ms {
                     return refuse("the backup is newer than the cluster's time: check the clocks");
                 }
-                spec.check_kind()?;
-                spec.check_ttl(spec.ttl_ms)?;
-                let spec = KeyspaceSpec::clone(spec).complete(members)?;
-                let mut keyspace = Keyspace::new(spec, stamp, stamp);
-                keyspace.import = Some(Import { source, began: stamp.time, ended: None });
-                let stage = Stage::Restoring { disks };
-                let former = Some(id);
-                let lifecycle = Lifecycle { stage, is_protected: false, former, keeps_record_keys };
-                self.begin_restore(capacity, keyspace.with_lifecycle(lifecycle))?;
+                let (stage, former) = (Stage::Restoring { disks }, Some(id));
+                let lifecycle =
+                    Lifecycle { stage, former, keeps_record_keys, ..Lifecycle::default() };
+                let keyspace = Keyspace::to_restore(spec, source, lifecycle, stamp, members)?;
+                self.begin_restore(capacity, keyspace)?;
             }
             (LifecycleStep::BackedUp(ids, until_ms), _) => {
                 let backed_up_ms = stamp.time.physical_ms().min(*until_ms);
@@ -245,11 +261,6 @@ impl Keyspaces {
         if name != DEFAULT_KEYSPACE {
             self.check_free(name)?;
         }
-        if self.ring().is_some_and(|ring| ring.target().is_some()) {
-            return refuse(
-                "the ring is changing: restore once that has ended (starling ring status)",
-            );
-        }
         let attempt = |it: &Keyspace| {
             (
                 it.import.map(|it| it.source),
@@ -260,8 +271,27 @@ impl Keyspaces {
         };
         match self.restoring(name).cloned() {
             Some(earlier) if attempt(&earlier) == attempt(&keyspace) => return Ok(()),
+            Some(earlier) if earlier.lifecycle.standby.is_some() => {
+                return refuse(format!(
+                    "keyspace {name:?} is a standby: promote it (starling backup promote), restore under another name (--as), or give it up (starling keyspace purge)"
+                ));
+            }
             Some(earlier) => self.remove(earlier.id),
             None => {}
+        }
+        self.add_restoring(capacity, keyspace)
+    }
+
+    /// Adds a keyspace that is to be restored, of whose name there is no such keyspace yet.
+    pub(super) fn add_restoring(
+        &mut self,
+        capacity: Capacity,
+        keyspace: Keyspace,
+    ) -> Result<(), Refusal> {
+        if self.ring().is_some_and(|ring| ring.target().is_some()) {
+            return refuse(
+                "the ring is changing: restore once that has ended (starling ring status)",
+            );
         }
         if keyspace.lifecycle.former == Some(keyspace.id) {
             // The new id equals the old one, which happens once in 2^32 restores of a topic. A
@@ -278,13 +308,27 @@ impl Keyspaces {
         stamp: Stamp,
     ) -> Result<(), Refusal> {
         let name = known.settings.name.as_str();
-        let is_replaced = |it: &&Arc<Keyspace>| name == DEFAULT_KEYSPACE && Some(it.id) == replaces;
-        match self.get(name).filter(is_replaced).cloned() {
-            Some(replaced) => self.drop_live(&replaced, true, stamp)?,
+        let standby = known.lifecycle.standby;
+        if standby.is_some_and(|it| it.phase != StandbyPhase::Ending) {
+            return refuse("the time of the promotion is not fixed yet: promote the standby again");
+        }
+        let is_replaced = |it: &&Arc<Keyspace>| {
+            Some(it.id) == replaces
+                && (name == DEFAULT_KEYSPACE || (standby.is_some() && it.is_sealed()))
+        };
+        let mut lifecycle = Lifecycle { standby: None, ..known.lifecycle };
+        match self.get(name).filter(is_replaced).map(|it| Keyspace::clone(it)) {
+            Some(mut replaced) => {
+                // A growth loses no data, so the protection passes to the successor.
+                if known.is_successor_of(&replaced) {
+                    lifecycle.is_protected = std::mem::take(&mut replaced.lifecycle.is_protected);
+                }
+                self.drop_live(&replaced, true, stamp)?;
+            }
             None => self.check_free(name)?,
         }
         let import = known.import.map(|import| Import { ended: Some(stamp.time), ..import });
-        self.set_stage(&Keyspace { import, ..known.clone() }, Stage::default(), stamp);
+        self.set_stage(&Keyspace { import, lifecycle, ..known.clone() }, Stage::default(), stamp);
         Ok(())
     }
 
@@ -299,7 +343,7 @@ impl Keyspaces {
             return Ok(());
         };
         Err(Refusal::Ring(format!(
-            "keyspace {:?} is being restored: let that end, or give it up (starling keyspace purge)",
+            "keyspace {:?} is being restored or is a standby: let that end, or give it up (starling keyspace purge)",
             keyspace.settings.name.0
         )))
     }

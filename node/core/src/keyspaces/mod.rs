@@ -14,6 +14,7 @@
 
 mod alteration;
 mod applied;
+mod change;
 mod codec;
 mod contract;
 mod import;
@@ -22,8 +23,10 @@ mod lifecycle;
 mod logins;
 mod retention;
 mod ring;
+mod seal;
 pub mod settings;
 mod spec;
+mod standby;
 mod system;
 mod target;
 
@@ -43,6 +46,7 @@ use crate::topology::ring::Ring;
 pub use alteration::Alteration;
 use applied::Applied;
 pub(crate) use applied::Fingerprint;
+pub use change::Change;
 pub use codec::Capacity;
 pub(crate) use codec::has_ring;
 pub use contract::{ContractChange, NextSchema, StoredContract};
@@ -52,7 +56,9 @@ pub use lifecycle::{Lifecycle, LifecycleStep, Stage};
 pub use logins::Logins;
 pub use retention::{Retention, Retentions};
 pub use ring::{RingChange, Step};
-pub use spec::{Enforced, KeyspaceSpec, Kind};
+pub use seal::{Seal, SealStage, SealStep};
+pub use spec::{Enforced, KeyspaceSpec, Kind, WriteRule};
+pub use standby::{Standby, StandbyChange};
 
 /// Gossip's register of all keyspaces, and their name in storage: the ballot that decided them (16
 /// bytes, big-endian), then [`Keyspaces::encode`].
@@ -118,7 +124,7 @@ impl Keyspace {
 
     /// Whether transactions may put locks into its logs.
     pub fn may_have_locks(&self) -> bool {
-        self.settings.conditional_only
+        self.settings.is_ordered()
     }
 
     /// Whether each offset of its logs has an event, which may be hidden.
@@ -126,7 +132,7 @@ impl Keyspace {
         let settings = &self.settings;
         let is_compacted =
             settings.has_compacted_log || settings.kind.compaction_lag_ms().is_some();
-        !self.may_have_locks() && !is_compacted
+        !self.may_have_locks() && !is_compacted && settings.ancestors.is_empty()
     }
 
     /// Checks that its keys can be read.
@@ -170,97 +176,6 @@ impl Keyspace {
     /// Whether it takes events that keep their stamps.
     pub fn is_importing(&self) -> bool {
         self.import.is_some_and(|import| import.ended.is_none())
-    }
-}
-
-/// A client's change to the keyspaces.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
-    /// Create a keyspace. An existing one with the same settings is fine.
-    Create(KeyspaceSpec),
-    /// Alter a keyspace.
-    Alter {
-        /// Its name.
-        name: String,
-        /// Only the keyspace with this id, not a later one with the same name.
-        id: Option<KeyspaceId>,
-        /// What changes.
-        alteration: Alteration,
-    },
-    /// Drop a keyspace.
-    Drop {
-        /// Its name.
-        name: String,
-        /// Only the keyspace with this id, not a later one with the same name; a missing one is
-        /// fine.
-        id: Option<KeyspaceId>,
-        /// Whether it can be brought back.
-        is_kept: bool,
-    },
-    /// Take a step in the lifecycle of a keyspace.
-    Lifecycle {
-        /// Its name.
-        name: String,
-        /// Its id.
-        id: KeyspaceId,
-        /// The step.
-        step: LifecycleStep,
-    },
-    /// Begin or end an import that keeps stamps. Repeating either changes nothing.
-    Import {
-        /// The name of the keyspace.
-        name: String,
-        /// Its id.
-        id: KeyspaceId,
-        /// See [`Import::source`].
-        source: u64,
-        /// Whether the import ends.
-        ends: bool,
-    },
-    /// Change the schema or the owner of a keyspace.
-    Contract {
-        /// Its name.
-        name: String,
-        /// Its id.
-        id: KeyspaceId,
-        /// What changes.
-        change: ContractChange,
-    },
-    /// Change the ring.
-    Ring(RingChange),
-    /// Set or lift the requirement of logins.
-    RequireLogins(bool),
-}
-
-impl Change {
-    /// Whether it may change the ring of these keyspaces.
-    pub fn needs_ring(&self, keyspaces: &Keyspaces) -> bool {
-        match self {
-            Self::Alter { name, alteration, .. } => keyspaces.get(name).is_some_and(|keyspace| {
-                let now = keyspaces.target_replication(keyspace);
-                alteration.replication().is_some_and(|n| n != now)
-            }),
-            Self::Ring(_) => true,
-            Self::Create(..)
-            | Self::Drop { .. }
-            | Self::Lifecycle { .. }
-            | Self::Import { .. }
-            | Self::Contract { .. }
-            | Self::RequireLogins(_) => false,
-        }
-    }
-
-    /// The name of the keyspace that it changes; empty if there is none.
-    pub fn name(&self) -> &str {
-        match self {
-            Self::Create(spec) => &spec.name,
-            Self::Alter { name, .. }
-            | Self::Drop { name, .. }
-            | Self::Lifecycle { name, .. }
-            | Self::Contract { name, .. }
-            | Self::Import { name, .. } => name,
-            Self::Ring(_) | Self::RequireLogins(_) => "",
-        }
     }
 }
 
@@ -344,6 +259,8 @@ impl Keyspaces {
                 let known = self.get_named(name, *id).cloned().ok_or(Refusal::KeyspaceDropped)?;
                 self.change_contract(capacity, &known, change, stamp)?;
             }
+            Change::Seal(step) => self.advance_seal(step, stamp)?,
+            Change::Standby(change) => self.change_standbys(capacity, change, stamp, members)?,
             Change::Ring(change) => self.change_ring(capacity, change, stamp)?,
             Change::RequireLogins(are_required) => self.require_logins(*are_required, stamp),
             Change::Lifecycle { name, id, step } => {
@@ -357,6 +274,8 @@ impl Keyspaces {
                     }
                     Some(import) => import,
                     None if *ends => return Err(Refusal::NotImporting),
+                    None if known.settings.is_read_only => return Err(known.read_only()),
+                    None if known.lifecycle.seal.is_some() => return Err(Refusal::Sealing),
                     None => Import { source: *source, began: stamp.time, ended: None },
                 });
                 self.update(Keyspace { import, ..(**known).clone() }, stamp);
@@ -555,196 +474,4 @@ pub fn split_stamp(bytes: &[u8]) -> Option<(Stamp, &[u8])> {
 }
 
 #[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-    use starling_wire::{KeyspaceSetting, Level};
-
-    use super::*;
-
-    fn stamp(ms: u64, node: u64) -> Stamp {
-        Stamp::new(HybridTime::new(ms, 0), NodeId(node))
-    }
-
-    fn create(name: &str, replication: u8) -> Change {
-        Change::Create(KeyspaceSpec { replication, ..KeyspaceSpec::named(name) })
-    }
-
-    fn drop_one(name: &str) -> Change {
-        Change::Drop { name: name.to_owned(), id: None, is_kept: false }
-    }
-
-    #[test]
-    fn the_default_fits_every_cluster_and_stays() {
-        for (members, replication) in [(1, 1), (2, 2), (3, 3), (100, 3), (10_000, 3)] {
-            let mut keyspaces = Keyspaces::new(members);
-            let default = keyspaces.get(DEFAULT_KEYSPACE).unwrap().clone();
-            assert_eq!(default.settings.replication, replication);
-            assert_eq!(default.settings.check(), Ok(()));
-            assert_eq!(default.id, KeyspaceId::of("default", Stamp::ZERO));
-            let dropped = keyspaces.apply(&drop_one("default"), stamp(1, 1), members);
-            assert!(matches!(dropped, Err(Refusal::KeyspaceSettingsInvalid(_))));
-        }
-    }
-
-    #[test]
-    fn who_comes_second_is_told_what_stands() {
-        let mut keyspaces = Keyspaces::new(3);
-        keyspaces.apply(&create("a", 1), stamp(5, 1), 3).unwrap();
-        assert_eq!(keyspaces.apply(&create("a", 1), stamp(6, 2), 3), Ok(()), "the same");
-        let other = keyspaces.apply(&create("a", 3), stamp(6, 2), 3).unwrap_err();
-        assert!(other.to_string().contains("replicas: 1, not 3"), "{other}");
-        assert_eq!(keyspaces.get("a").unwrap().created, stamp(5, 1));
-        // By default, a keyspace has as many replicas as the cluster has members, at most three.
-        keyspaces.apply(&create("b", 0), stamp(7, 2), 2).unwrap();
-        assert_eq!(keyspaces.get("b").unwrap().settings.replication, 2);
-        let too_many = keyspaces.apply(&create("c", 4), stamp(8, 2), 3);
-        assert!(matches!(too_many, Err(Refusal::KeyspaceSettingsInvalid(_))));
-    }
-
-    #[test]
-    fn an_older_format_takes_only_the_keyspaces_that_its_release_reads() {
-        let mut keyspaces = Keyspaces::new(3);
-        let mut add = |format, number| {
-            let change = create(&format!("k{number}"), 1);
-            let features = crate::topology::format::Features::of(format);
-            keyspaces.apply_within(Capacity::of(features), &change, stamp(number, 1), 3)
-        };
-        (1..1024).for_each(|number| add(3, number).unwrap());
-        assert_eq!([add(3, 1024), add(4, 1024)], [Err(Refusal::KeyspacesFull), Ok(())]);
-    }
-
-    #[test]
-    fn what_is_dropped_makes_room_and_is_another_when_it_is_made_again() {
-        let mut keyspaces = Keyspaces::new(3);
-        for number in 1..KEYSPACES_MAX as u64 {
-            keyspaces.apply(&create(&format!("k{number}"), 1), stamp(number, 1), 3).unwrap();
-        }
-        let more = keyspaces.apply(&create("more", 1), stamp(5000, 1), 3);
-        assert_eq!(more, Err(Refusal::KeyspacesFull));
-        let old = keyspaces.get("k7").unwrap().id;
-        keyspaces.apply(&drop_one("k7"), stamp(5001, 1), 3).unwrap();
-        assert_eq!(keyspaces.get_id(old), None);
-        let again = keyspaces.apply(&drop_one("k7"), stamp(5002, 1), 3);
-        assert!(matches!(again, Err(Refusal::KeyspaceUnknown { .. })));
-        keyspaces.apply(&create("k7", 1), stamp(5003, 1), 3).unwrap();
-        assert_ne!(keyspaces.get("k7").unwrap().id, old);
-        // Repeating the first drop does not affect the new keyspace.
-        let repeated = Change::Drop { name: "k7".to_owned(), id: Some(old), is_kept: false };
-        keyspaces.apply(&repeated, stamp(5004, 1), 3).unwrap();
-        assert!(keyspaces.get("k7").is_some());
-        assert!(keyspaces.encode().len() <= starling_gossip::limits::REGISTER_VALUE_SIZE_MAX);
-    }
-
-    #[test]
-    fn settings_are_altered_and_the_id_stays() {
-        let mut keyspaces = Keyspaces::new(3);
-        let before = keyspaces.get("default").unwrap().clone();
-        let alter = |settings| Change::Alter {
-            name: "default".to_owned(),
-            id: None,
-            alteration: Alteration::Settings(settings),
-        };
-        let changes = vec![
-            KeyspaceSetting::ReadLevel(Level::One),
-            KeyspaceSetting::HistoryVersionsMax(Some(5)),
-        ];
-        keyspaces.apply(&alter(changes), stamp(5, 1), 3).unwrap();
-        let after = keyspaces.get("default").unwrap();
-        assert_eq!((after.id, after.settings.read_level), (before.id, Level::One));
-        assert_eq!(after.retention().versions_max, Some(5));
-        for wrong in [KeyspaceSetting::Replication(17), KeyspaceSetting::ReadLevel(Level::Any)] {
-            let refused = keyspaces.apply(&alter(vec![wrong]), stamp(6, 1), 3);
-            assert!(matches!(refused, Err(Refusal::KeyspaceSettingsInvalid(_))), "{wrong:?}");
-        }
-    }
-
-    #[test]
-    fn a_node_that_was_away_brings_nothing_back_and_takes_nothing_away() {
-        let mut away = Keyspaces::new(3);
-        away.apply(&create("old", 1), stamp(5, 1), 3).unwrap();
-        away.apply(&create("kept", 1), stamp(6, 2), 3).unwrap();
-        let mut present = away.clone();
-        present.apply(&drop_one("old"), stamp(7, 1), 3).unwrap();
-        present.apply(&create("new", 2), stamp(8, 3), 3).unwrap();
-        let expected = present.clone();
-        present.merge(&away);
-        away.merge(&present);
-        assert_eq!((&present, &away), (&expected, &expected));
-        let names: Vec<&str> = away.iter().map(|it| it.settings.name.as_str()).collect();
-        assert_eq!(names, ["default", "kept", "new"]);
-    }
-
-    #[test]
-    fn a_usual_change_is_merged_without_copying_the_keyspaces() {
-        let mut own = Keyspaces::new(3);
-        for (ms, change) in (5..).zip([create("a", 1), create("b", 1), drop_one("a")]) {
-            let mut told = own.clone();
-            told.apply(&change, stamp(ms, 1), 3).unwrap();
-            assert_ne!(own, told);
-            own.merge(&told);
-            assert_eq!(own, told);
-            assert!(
-                Arc::ptr_eq(&own.by_id, &told.by_id) && Arc::ptr_eq(&own.by_name, &told.by_name)
-            );
-        }
-    }
-
-    #[test]
-    fn bytes_are_as_documented_and_nothing_else_is_read() {
-        let mut keyspaces = Keyspaces::new(1);
-        let one = keyspaces.encode();
-        let settings = keyspaces.get("default").unwrap().settings.encode(&Starts::new());
-        let mut expected = vec![2, 0, 0, 0, 0, 1, 0, 0, 0];
-        expected.extend_from_slice(&[0; 32]);
-        expected.extend_from_slice(&[28, 0]);
-        expected.extend_from_slice(&settings);
-        assert_eq!(one, expected);
-        keyspaces.apply(&create("a", 1), stamp(5, 7), 1).unwrap();
-        let bytes = keyspaces.encode();
-        assert_eq!(&bytes[1..21], [&[1, 0, 0, 0, 7][..], &[0; 7], &[0, 0, 5], &[0; 5]].concat());
-        assert_eq!(Keyspaces::decode(&bytes), Some(keyspaces));
-        for cut in 0..bytes.len() {
-            assert_eq!(Keyspaces::decode(&bytes[..cut]), None);
-        }
-        assert_eq!(Keyspaces::decode(&[&bytes[..], &[0]].concat()), None);
-    }
-
-    /// Three nodes change and merge what they know in any order.
-    fn any_step() -> impl Strategy<Value = (usize, usize, u8)> {
-        (0..3_usize, 0..3_usize, 0..8_u8)
-    }
-
-    proptest! {
-        #[test]
-        fn merging_ends_at_the_same_everywhere(
-            steps in prop::collection::vec(any_step(), 0..40),
-        ) {
-            let mut nodes = [(); 3].map(|()| Keyspaces::new(3));
-            for (at, (one, other, what)) in (1..).zip(steps) {
-                let stamp = stamp(at, one as u64 + 1);
-                let name = format!("k{}", what % 3);
-                match what {
-                    0..3 => _ = nodes[one].apply(&create(&name, 1), stamp, 3),
-                    3..5 => _ = nodes[one].apply(&drop_one(&name), stamp, 3),
-                    _ => {
-                        let known = nodes[other].clone();
-                        nodes[one].merge(&known);
-                    }
-                }
-            }
-            let [a, b, c] = nodes;
-            let join = |order: [&Keyspaces; 3]| {
-                let mut joined = order[0].clone();
-                joined.merge(order[1]);
-                joined.merge(order[2]);
-                joined
-            };
-            let joined = join([&a, &b, &c]);
-            prop_assert_eq!(&joined, &join([&c, &a, &b]));
-            prop_assert_eq!(&joined, &join([&b, &c, &a]));
-            let mut again = joined.clone();
-            again.merge(&a);
-            prop_assert_eq!(&again, &joined);
-        }
-    }
-}
+mod tests;

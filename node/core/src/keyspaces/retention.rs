@@ -36,8 +36,9 @@ pub type Retentions = BTreeMap<KeyspaceId, Retention>;
 impl Keyspace {
     /// How much history it keeps.
     pub fn retention(&self) -> HistoryRetention {
-        // Old versions would be dropped before they are in the log, and then be hidden there.
-        if self.is_importing() {
+        // Old versions would be dropped before they are in the log, and then be hidden there. A
+        // standby may last for months, and once it has a backup its events arrive with their log.
+        if self.is_importing() && self.lifecycle.standby.is_none_or(|it| it.until_ms == 0) {
             return HistoryRetention::default();
         }
         HistoryRetention {
@@ -74,8 +75,10 @@ impl Keyspace {
             }
             Some(own) => RetentionRule::Extended { own, enforced: enforced(own) },
         };
-        let ended =
-            self.import.map(|import| import.ended.map_or(u64::MAX, HybridTime::physical_ms));
+        let ended = self.import.map(|import| {
+            let filled = import.ended.or(self.lifecycle.standby.map(|_| import.began));
+            filled.map_or(u64::MAX, HybridTime::physical_ms)
+        });
         LogPolicy { rule, filled_ms: ended.unwrap_or(0), is_dropped: self.dropped_ms().is_some() }
     }
 

@@ -5,7 +5,7 @@ use starling_ring::PARTITIONS_MAX;
 use starling_storage::TTL_MS_MAX;
 use starling_wire::{KEYSPACE_NAME_SIZE_MAX, Level};
 
-use super::{DEFAULT_PARTITIONS, KeyspaceSpec, Kind, default_replication, is_system};
+use super::{DEFAULT_PARTITIONS, KeyspaceSpec, Kind, WriteRule, default_replication, is_system};
 use crate::base::error::Refusal;
 use crate::base::limits::REPLICATION_MAX;
 use crate::base::quorum::{Homes, Quorum};
@@ -78,6 +78,10 @@ impl KeyspaceSpec {
                 *level = Level::All;
             }
         }
+        let majority = needed(Level::Quorum, replication);
+        if self.writes == WriteRule::Ordered && majority < needed(self.write_level, replication) {
+            self.write_level = Level::Quorum;
+        }
     }
 
     /// Checks the settings that every kind has, whatever the cluster.
@@ -97,6 +101,11 @@ impl KeyspaceSpec {
         require(
             self.read_level != Level::Any && within(self.read_level),
             "the read level asks for more replicas than there are, or for none, or is ANY",
+        )?;
+        require(
+            self.writes != WriteRule::Ordered
+                || needed(self.write_level, n) <= needed(Level::Quorum, n),
+            "an ordered keyspace writes to a majority of its replicas: set the write level to quorum",
         )?;
         require(
             self.history_versions_max != Some(0),
@@ -120,7 +129,8 @@ impl KeyspaceSpec {
         match self.kind {
             Kind::Keyed { separator } => check_separator(separator),
             Kind::Topic { .. } => {
-                require(!self.conditional_only, "a topic cannot be conditional-only")
+                require(!self.is_conditional_only(), "a topic cannot be conditional-only")?;
+                require(!self.is_ordered(), "a topic cannot be ordered")
             }
         }?;
         require(

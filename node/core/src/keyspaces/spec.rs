@@ -6,7 +6,7 @@
 use starling_event::Partitioning;
 use starling_storage::Ttl;
 use starling_wire::codec::Text;
-use starling_wire::{Durability, KeyspaceSettings, Level, LogRetention};
+use starling_wire::{Ancestor, Durability, KeyspaceSettings, Level, LogRetention};
 
 use crate::base::limits::OFFSET_MAX;
 
@@ -27,8 +27,10 @@ pub struct KeyspaceSpec {
     pub read_level: Level,
     /// The default durability of writes.
     pub durability: Durability,
-    /// Whether it refuses writes without a condition.
-    pub conditional_only: bool,
+    /// How its writes are ordered.
+    pub writes: WriteRule,
+    /// Whether it refuses all writes.
+    pub is_read_only: bool,
     /// How many versions of a key it keeps.
     pub history_versions_max: Option<u32>,
     /// How long it keeps a replaced version.
@@ -44,6 +46,20 @@ pub struct KeyspaceSpec {
     pub enforced: Enforced,
     /// The time to live of values that name none.
     pub ttl_ms: Option<u64>,
+    /// The keyspaces whose logs it continues, oldest first. Empty unless one of them had fewer
+    /// partitions or has lost events. Its logs then have holes.
+    pub ancestors: Vec<Ancestor>,
+}
+
+/// Which writes of a keyspace are decided by the cuts of its logs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WriteRule {
+    /// Puts and deletes without a condition go straight to the replicas, and are logged afterwards.
+    Plain,
+    /// All writes go through the logs.
+    Ordered,
+    /// All writes go through the logs, and puts and deletes need a condition.
+    ConditionalOnly,
 }
 
 /// What picks the partition of a record.
@@ -111,6 +127,24 @@ impl KeyspaceSpec {
     /// A keyspace with the default settings.
     pub fn named(name: &str) -> Self {
         KeyspaceSettings { name: name.into(), ..KeyspaceSettings::default() }.into()
+    }
+
+    /// The most ancestors that a keyspace remembers.
+    pub const ANCESTORS_MAX: usize = 8;
+
+    /// Whether all its writes go through its logs.
+    pub fn is_ordered(&self) -> bool {
+        self.writes != WriteRule::Plain
+    }
+
+    /// Whether it refuses puts and deletes without a condition.
+    pub fn is_conditional_only(&self) -> bool {
+        self.writes == WriteRule::ConditionalOnly
+    }
+
+    /// Whether it has this many partitions, or had so before it grew.
+    pub fn has_had_partitions(&self, count: u32) -> bool {
+        self.partitions == count || self.ancestors.iter().any(|it| it.partitions == count)
     }
 
     /// The number of ring partitions that it occupies. A topic's is rounded up to a power of two,
@@ -184,6 +218,10 @@ impl KeyspaceSpec {
         let contrast = |label: &str, own: String, wanted: String| {
             (own != wanted).then(|| format!("{label}{own}, not {wanted}"))
         };
+        // Programs that create their keyspaces at each start must still start after a growth.
+        let is_met = self.has_had_partitions(wanted.partitions);
+        let partitions = if is_met { self.partitions } else { wanted.partitions };
+        let wanted = &Self { partitions, ..wanted.clone() };
         let pairs = self.describe_settings().into_iter().zip(wanted.describe_settings());
         let settings: Vec<_> =
             pairs.filter_map(|((label, own), (_, wanted))| contrast(label, own, wanted)).collect();
@@ -195,6 +233,9 @@ impl KeyspaceSpec {
             .or_else(|| {
                 let lacks = wanted.has_compacted_log && !self.has_compacted_log;
                 lacks.then(|| "its log is not compacted".to_owned())
+            })
+            .or_else(|| {
+                (wanted.is_ordered() && !self.is_ordered()).then(|| "it is not ordered".to_owned())
             })
     }
 
@@ -231,7 +272,10 @@ impl KeyspaceSpec {
             ("write level ", level(self.write_level)),
             ("read level ", level(self.read_level)),
             ("durability ", format!("{:?}", self.durability)),
-            ("writes: ", if self.conditional_only { "conditional only" } else { "any" }.to_owned()),
+            (
+                "writes: ",
+                if self.is_conditional_only() { "conditional only" } else { "any" }.to_owned(),
+            ),
             ("versions kept: ", most(self.history_versions_max.map(u64::from))),
             ("logs kept ", log),
             ("bytes of each log kept: ", most(self.log_bytes)),

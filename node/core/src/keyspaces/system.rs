@@ -43,7 +43,7 @@ pub(super) fn check_new(spec: &KeyspaceSpec, replication: u8) -> Result<(), Refu
     if spec.name.as_str() != GROUPS {
         return Ok(());
     }
-    if spec.replication < replication || spec.conditional_only {
+    if spec.replication < replication || spec.is_ordered() {
         return refuse("the cluster creates `_groups` by itself, with the settings that it needs");
     }
     check_change(&KeyspaceSpec::named(GROUPS), spec)

@@ -89,6 +89,8 @@ pub(crate) enum Requester {
     Backfill,
     /// The sweep with this number over the logs that move in a ring change.
     Sweep(u32),
+    /// The sweep with this number over the logs of a keyspace that is being sealed.
+    Seal(u32),
     /// The look at where a log begins, for a consumer group that has started to read it.
     GroupStart,
     /// The answer is ignored.

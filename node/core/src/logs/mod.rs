@@ -4,4 +4,5 @@ pub(crate) mod backfill;
 pub mod cuts;
 pub(crate) mod follower;
 pub mod log_link;
+pub(crate) mod sweep;
 pub mod tombstones;

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `holdings` | which logs this disk holds, and how far it has copied those that it gains |
 //! | `learner`, `transfer`, `throttle` | copies them, a few at a time and at a bounded rate |
-//! | `sweep` | keeps the logs that move close to their ends, and drains them |
+//! | `logs/sweep` | keeps the logs that move close to their ends, and drains them |
 //! | `standstill` | which partition the change waits for, if it makes no progress |
 //! | `conductor` | on one voter: asks all members how far they are, and proposes the next epoch |
 //!
@@ -20,7 +20,6 @@ pub(crate) mod holdings;
 pub(crate) mod learner;
 mod record;
 mod standstill;
-mod sweep;
 mod throttle;
 mod transfer;
 
@@ -28,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::{Discriminant, discriminant};
 
 use bytes::Bytes;
-use starling_clock::{HybridTime, NodeId, Stamp};
+use starling_clock::NodeId;
 use starling_mutation::{self as mutation, Mutation};
 use starling_storage::LogId;
 use starling_wire::RingPhase;
@@ -36,7 +35,8 @@ use starling_wire::RingPhase;
 use crate::agreement::Agreement;
 use crate::clock::instant::{Instant, earlier};
 use crate::logs::cuts::Cuts;
-use crate::logs::log_link::{Answered, LogLink};
+use crate::logs::log_link::{Answered, LogLink, Requester};
+use crate::logs::sweep::{Goal, Sweep, fence};
 use crate::peer::{Duty, DutyProgress, PeerMessage, RingMessage};
 use crate::repair::anti_entropy::comparing::Comparisons;
 use crate::repair::handoff::Handoff;
@@ -48,7 +48,6 @@ use holdings::Holdings;
 use learner::Learner;
 use standstill::Obstacle;
 pub use standstill::Standstill;
-use sweep::{Goal, Sweep};
 
 /// How often a member looks at the logs that move, in milliseconds.
 const TICK_MS: u64 = 50;
@@ -204,8 +203,10 @@ impl Moves {
         number: u32,
         answered: Answered,
     ) {
-        let Some(sweep) =
-            self.sweep.as_mut().filter(|sweep| sweep.number == number && sweep.left() > 0)
+        let Some(sweep) = self
+            .sweep
+            .as_mut()
+            .filter(|sweep| sweep.requester == Requester::Sweep(number) && sweep.left() > 0)
         else {
             return;
         };
@@ -403,17 +404,6 @@ impl Moves {
             }
         }
         self.sweeps = self.sweeps.wrapping_add(1);
-        self.sweep = Some(Sweep::new(kernel, self.sweeps, goal, logs));
+        self.sweep = Some(Sweep::new(kernel, Requester::Sweep(self.sweeps), goal, logs));
     }
-}
-
-/// A stamp above all that this node has given, taken or closed.
-fn fence(kernel: &Kernel) -> Stamp {
-    let now = HybridTime::new(kernel.time.known_ms(kernel.now).min(HybridTime::PHYSICAL_MS_MAX), 0);
-    let time = if mutation::is(Mutation::FenceBelowClosed) {
-        HybridTime::ZERO
-    } else {
-        kernel.time.clock.last().max(now)
-    };
-    Stamp::new(time, NodeId(u64::MAX))
 }

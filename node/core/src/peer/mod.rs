@@ -19,6 +19,7 @@ mod queues;
 mod range;
 mod read;
 mod ring;
+mod seals;
 mod transactions;
 
 use bytes::Bytes;
@@ -36,6 +37,7 @@ pub use queues::{EventName, QueueAnswer, QueueName, ServerRequest};
 pub use range::{GetAcross, KeyRange, RangeAcross, RangeQuery};
 pub use read::{ReadAnswer, ReadQuery};
 pub use ring::{Duty, DutyProgress, MemberReport, RingMessage};
+pub use seals::{SealDuty, SealPoll};
 pub use transactions::{TransactionAnswer, WireEffect, WirePhase, WireStep};
 
 /// Longest digest in an answer, in bytes.
@@ -318,6 +320,15 @@ pub enum PeerMessage {
         /// The ids of the keyspaces.
         keyspaces: List<u64>,
     },
+    /// Asks the receiver to do a duty for a seal. It answers with `SealConfirmed` only once that is done.
+    SealPoll(SealPoll),
+    /// The answer to `SealPoll`.
+    SealConfirmed {
+        /// What the sender has done.
+        poll: SealPoll,
+        /// Above all stamps that it has given, taken or closed.
+        fence: WireStamp,
+    },
 }
 
 /// A member's disk.
@@ -379,6 +390,8 @@ impl PeerMessage {
             Self::Read { .. }
             | Self::KeyspacesKept { .. }
             | Self::Erased { .. }
+            | Self::SealPoll(_)
+            | Self::SealConfirmed { .. }
             | Self::Judged { .. }
             | Self::Formats(_)
             | Self::Time { .. }
@@ -425,6 +438,8 @@ impl PeerMessage {
             Self::Written { .. }
             | Self::QueueDone { .. }
             | Self::Locks(_)
+            | Self::SealPoll(_)
+            | Self::SealConfirmed { .. }
             | Self::Awaited { .. }
             | Self::ReadDone { .. }
             | Self::Voted { .. }

@@ -190,6 +190,9 @@ fn decode_write(
     if events.iter().any(|event| event.is_hole() || class(event) != class(first)) {
         return None;
     }
+    if first.is_batch() && expected == [WireExpected::Never] {
+        return Some(OrderedWrite::Conditional(events.remove(0), Expected::Never));
+    }
     if first.is_batch() {
         let WireExpected::Sequence(may_begin) = expected[0] else { return None };
         let is_valid = is_atomic && expected.iter().all(|it| *it == expected[0]);

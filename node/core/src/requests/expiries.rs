@@ -154,7 +154,8 @@ impl Expiries {
     fn is_own_turn(&mut self, kernel: &Kernel, log: LogId, first: Stamp) -> bool {
         let now = kernel.now.mono;
         // An import or a restore may yet bring newer versions.
-        let is_open = kernel.keyspaces.get_live(log.keyspace).is_some_and(|it| !it.is_importing());
+        let keyspace = kernel.keyspaces.get_live(log.keyspace);
+        let is_open = keyspace.is_some_and(|it| !it.is_importing() && !it.settings.is_read_only);
         let Some(homes) = kernel.own_homes_of(log).filter(|_| is_open) else {
             // A learner may be the only home replica in a moment.
             let wait_ms = if is_open { TAKEOVER_MS } else { 5 * TAKEOVER_MS };

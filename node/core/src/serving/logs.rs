@@ -12,6 +12,7 @@ use starling_storage::{Event, FloorRequest, LogAnswer, LogRequest};
 use starling_wire::codec::{Blob, List};
 
 use super::Sender;
+use crate::admin::backups::restores_before;
 use crate::base::limits::{LOG_ANSWERS_BYTES_MAX, LOG_REQUESTS_MAX, PEER_EVENTS_MAX};
 use crate::logs::cuts::Cuts;
 use crate::logs::log_link::{NO_ANSWER_WANTED, ask_storage, log_answers};
@@ -145,10 +146,10 @@ fn may_serve(
         }
         LogRequest::Floor(FloorRequest::Raise { floors }) => tombstones::are_valid(kernel, floors),
         LogRequest::CatchUp { log, page, .. } => {
-            let keyspace = kernel.keyspaces.get_id(log.keyspace).filter(|it| it.is_restoring());
-            let import = keyspace.and_then(|keyspace| keyspace.import);
+            let keyspace = kernel.keyspaces.get_id(log.keyspace);
+            let before = keyspace.and_then(|keyspace| restores_before(kernel, keyspace));
             let up_to = page.end.as_ref().map_or(Stamp::ZERO, |end| end.position.up_to);
-            import.is_some_and(|it| up_to.time < it.began) && kernel.own_homes_of(*log).is_some()
+            before.is_some_and(|before| up_to.time < before) && kernel.own_homes_of(*log).is_some()
         }
         request => request.log().is_none_or(|log| {
             kernel.own_homes_of(log).is_some()

@@ -14,7 +14,7 @@
 pub(crate) mod logs;
 
 use starling_clock::NodeId;
-use starling_storage::{Mode, Provenance};
+use starling_storage::{Event, Mode, Provenance};
 use starling_wire::codec::Blob;
 
 use crate::base::limits::PEER_EVENTS_MAX;
@@ -174,6 +174,11 @@ impl Serving {
         let mut outcomes = Vec::with_capacity(events.len());
         for bytes in events {
             match kernel.check_event(from, bytes) {
+                Ok(event) if options.mode != Mode::Copy && is_past_seal(kernel, &event) => {
+                    // The write was delayed, or the keyspace has become writable and this node is behind.
+                    kernel.membership.compare_registers_with(kernel.now.mono, from);
+                    outcomes.push(Some(WriteOutcome::NoKeyspace));
+                }
                 Ok(event) => {
                     taken.push(event);
                     outcomes.push(None);
@@ -249,6 +254,11 @@ impl Serving {
             Served::Outdated(from) => end_outdated(context.kernel, *from),
         });
     }
+}
+
+/// Whether a plain write comes after a seal has closed its keyspace to such writes.
+fn is_past_seal(kernel: &Kernel, event: &Event) -> bool {
+    kernel.keyspaces.get_id(event.keyspace).is_some_and(|it| !it.accepts_plain_writes())
 }
 
 /// Whether hints and late writes must be refused for now. An incomplete disk may be new, and not

@@ -57,6 +57,11 @@ pub(super) fn render(observed: &Observed, lags: &Lags, expiring: &Lags) -> Strin
     for (keyspace, age_ms) in &observed.backups {
         metric.sample(&[("keyspace", keyspace)], seconds(*age_ms, 1e3));
     }
+    let help = "Age of the newest backup that a standby has, or of the standby until it has one.";
+    let mut metric = out.metric("starling_standby_age_seconds", Gauge, help);
+    for (keyspace, age_ms) in &observed.standbys {
+        metric.sample(&[("keyspace", keyspace)], seconds(*age_ms, 1e3));
+    }
     let help = "Events that a consumer group has not processed.";
     let mut metric = out.metric("starling_group_lag_events", Gauge, help);
     for ((group, keyspace), events) in lags {

@@ -41,6 +41,8 @@ pub(super) struct Observed {
     pub(super) memory_bytes_max: Option<u64>,
     /// By keyspace, how long ago its last backup ends, in milliseconds.
     pub(super) backups: Vec<(String, u64)>,
+    /// The same for the newest backup that each standby has.
+    pub(super) standbys: Vec<(String, u64)>,
 }
 
 impl Observed {
@@ -67,6 +69,13 @@ impl Observed {
             ))
         });
         let backups = backups.collect();
+        let standbys = snapshot.keyspaces.standbys().map(|(keyspace, standby)| {
+            // One that never gets its first backup must raise the alert too.
+            let since_ms = Some(standby.until_ms).filter(|ms| *ms > 0);
+            let since_ms = since_ms.unwrap_or(keyspace.created.time.physical_ms());
+            (keyspace.settings.name.0.clone(), now_ms.saturating_sub(since_ms))
+        });
+        let standbys = standbys.collect();
         let has_given_up_duties = snapshot.has_given_up_duties;
         let metrics = handle.metrics().await?;
         let memory_bytes_max = handle.limits().memory.total_bytes;
@@ -78,6 +87,7 @@ impl Observed {
             usage,
             memory_bytes_max,
             backups,
+            standbys,
         })
     }
 

@@ -23,11 +23,6 @@ pub(super) fn code_of(error: &WireError) -> Code {
             Code::RequestTimedOut
         }
         ErrorCode::KeyEmpty | ErrorCode::KeyTooLarge => Code::InvalidRecord,
-        ErrorCode::OutOfBounds
-            if starling_wire::Violation::reported_in(&error.message).is_some() =>
-        {
-            Code::InvalidRecord
-        }
         ErrorCode::OutOfBounds if error.message.as_str() == starling_event::ParseDueError::TEXT => {
             Code::InvalidRecord
         }

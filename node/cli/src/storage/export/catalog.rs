@@ -63,8 +63,10 @@ impl Catalog {
             .collect();
         let others =
             merged.iter().filter(|it| Some(it.id) != groups && !indexes.contains_key(&it.id));
-        let define =
-            |it: &KeyspaceSpec| KeyspaceDefinition::with_layout(it.to_settings(), it.to_layout());
+        let define = |it: &KeyspaceSpec| {
+            let keyspace = KeyspaceDefinition::with_layout(it.to_settings(), it.to_layout());
+            if it.is_ordered() { keyspace.ordered() } else { keyspace }
+        };
         let keyspaces = others.map(|it| (it.id, define(&it.settings))).collect();
         let imported = merged.iter().filter_map(|it| Some((it.id, it.import?.floor_start())));
         let floor_starts = imported.collect();

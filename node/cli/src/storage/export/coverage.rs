@@ -72,8 +72,8 @@ impl<'a> Coverage<'a> {
         }
         let absent = self.absent_homes(keyspace).unwrap_or_else(|| self.absent_nodes());
         let mut copies = needed(settings.write_level, settings.replication);
-        if settings.conditional_only {
-            // A conditional write waits for a majority, even if the keyspace's level is higher.
+        if keyspace.is_ordered() {
+            // An ordered write waits for a majority, even if the keyspace's level is higher.
             copies = copies.min(needed(Level::Quorum, settings.replication));
         }
         absent < usize::from(copies)

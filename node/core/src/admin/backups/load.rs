@@ -6,15 +6,15 @@
 //!
 //! Invariants:
 //!
-//! - Only a keyspace that is being restored accepts pages, and their events are older than the
-//!   restore.
+//! - Only a keyspace that is being restored accepts pages. Their events are older than the restore,
+//!   or for a standby, than the cluster time.
 //! - The whole page is validated before any of it is sent. Repeating a page changes nothing.
 //! - The client is answered once every replica has the page on disk, so the next page never leaves
 //!   a gap.
 
 use std::collections::BTreeSet;
 
-use starling_clock::{NodeId, Stamp};
+use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_event::cut::CUT_EVENTS_MAX;
 use starling_storage::{
     Annotation, Event, LogAnswer, LogId, LogPage, LogRequest, Provenance, batch,
@@ -24,7 +24,7 @@ use starling_wire::{BackupResponse, Row, WireMarks};
 use crate::agreement::check_ready;
 use crate::base::error::Refusal;
 use crate::base::limits::OFFSET_MAX;
-use crate::keyspaces::{Import, Keyspace};
+use crate::keyspaces::Keyspace;
 use crate::logs::log_link::{ask_peer, ask_storage, log_answers};
 use crate::peer::WriteOutcome;
 use crate::peer::logs::{LogQuery, restored_page};
@@ -64,8 +64,8 @@ impl Load {
         log: LogId,
         rows: Vec<Row>,
     ) -> Result<Self, Refusal> {
-        let import = check(kernel, keyspace, rows.len())?;
-        let events = rows.into_iter().map(|row| event(kernel, keyspace, import, log, row));
+        let before = check(kernel, keyspace, rows.len())?;
+        let events = rows.into_iter().map(|row| event(kernel, keyspace, before, log, row));
         let events: Vec<Event> = events.collect::<Result<_, _>>()?;
         if events.is_empty() || events.iter().any(Event::is_batch) {
             return Err(Refusal::OutOfBounds("a page of versions has at least one, and no batch"));
@@ -81,14 +81,14 @@ impl Load {
         log: LogId,
         (first, events, end): (u64, Vec<(Row, WireMarks)>, Option<Stamp>),
     ) -> Result<Self, Refusal> {
-        let import = check(kernel, keyspace, events.len())?;
-        if OFFSET_MAX < first || end.is_some_and(|end| import.began <= end.time) {
+        let before = check(kernel, keyspace, events.len())?;
+        if OFFSET_MAX < first || end.is_some_and(|end| before <= end.time) {
             return Err(Refusal::OutOfBounds(
                 "the offset or the watermark of a page is impossible",
             ));
         }
         let marked = |(row, marks): (Row, WireMarks)| {
-            Ok((event(kernel, keyspace, import, log, row)?, marks.0))
+            Ok((event(kernel, keyspace, before, log, row)?, marks.0))
         };
         let events = events.into_iter().map(marked).collect::<Result<_, Refusal>>()?;
         let page = restored_page(first, events, end);
@@ -193,23 +193,23 @@ impl Load {
     }
 }
 
-/// Checks that this node may restore a page with this many events into the keyspace.
-fn check(kernel: &Kernel, keyspace: &Keyspace, events: usize) -> Result<Import, Refusal> {
-    let import =
-        keyspace.import.filter(|_| keyspace.is_restoring()).ok_or(Refusal::NotImporting)?;
+/// Checks that this node may restore a page with this many events into the keyspace. Returns the
+/// time before which they must be stamped.
+fn check(kernel: &Kernel, keyspace: &Keyspace, events: usize) -> Result<HybridTime, Refusal> {
+    let before = super::restores_before(kernel, keyspace).ok_or(Refusal::NotImporting)?;
     if CUT_EVENTS_MAX < events {
         return Err(Refusal::OutOfBounds("a page of a restore has at most 4,096 events"));
     }
     kernel.check_ring()?;
     check_ready(kernel)?;
     super::check_disks(kernel, keyspace)?;
-    Ok(import)
+    Ok(before)
 }
 
 fn event(
     kernel: &Kernel,
     keyspace: &Keyspace,
-    import: Import,
+    before: HybridTime,
     log: LogId,
     row: Row,
 ) -> Result<Event, Refusal> {
@@ -221,7 +221,7 @@ fn event(
     if is_batch && row.version.payload.is_empty() {
         return Ok(batch::hole(log, span));
     }
-    let event = old_event(kernel, keyspace, import, row)?;
+    let event = old_event(kernel, keyspace, before, row)?;
     if keyspace.is_topic() {
         Ok(Event { partition: log.partition, ..event })
     } else if event.log() == log {

@@ -9,18 +9,19 @@
 //! - Each holds the admission of its client until it is answered.
 
 mod load;
+pub(crate) mod standbys;
 mod versions;
 
-use starling_clock::NodeId;
+use starling_clock::{HybridTime, NodeId};
 use starling_storage::{KeyspaceId, LogId};
 use starling_wire::{BackupRequest, BackupResponse, Header, Request, Response};
 
-use crate::agreement::{Agreement, nodes_for_keyspaces};
+use crate::agreement::{Agreement, latest_time_ms, nodes_for_keyspaces};
 use crate::base::error::Refusal;
 use crate::base::limits::{BACKUP_PAGES_MAX, KEYSPACES_MAX};
 use crate::base::types::Client;
 use crate::clock::instant::Instant;
-use crate::keyspaces::{Change, Enforced, Keyspace, KeyspaceSpec, LifecycleStep, Stage};
+use crate::keyspaces::{Change, Enforced, Keyspace, KeyspaceSpec, LifecycleStep, Stage, WriteRule};
 use crate::repair::anti_entropy::comparing::Comparisons;
 use crate::requests::writes::import::check_reachable;
 use crate::runtime::context::drive_ready;
@@ -199,13 +200,20 @@ fn restored_spec(
     if spec.has_compacted_log {
         kernel.require(Features::has_compacted_logs)?;
     }
+    if spec.writes == WriteRule::Ordered {
+        kernel.require(Features::has_seals)?;
+    }
+    if !spec.ancestors.is_empty() {
+        kernel.require(Features::has_standbys)?;
+    }
     if kernel.cluster.epoch().partitions().count() < spec.log_count() {
         let rule = "the keyspace has more partitions than this ring: restore into a cluster with a greater cluster.partitions";
         return Err(Refusal::KeyspaceSettingsInvalid(rule));
     }
     let nodes = u8::try_from(nodes_for_keyspaces(kernel, &kernel.keyspaces)).unwrap_or(u8::MAX);
     spec.force_replication(replication.unwrap_or(spec.replication.min(nodes)));
-    Ok(KeyspaceSpec { name: name.into(), ..spec })
+    // A keyspace is made read-only in order to move it, and is then wanted for writing.
+    Ok(KeyspaceSpec { name: name.into(), is_read_only: false, ..spec })
 }
 
 /// The step that begins a restore.
@@ -213,6 +221,14 @@ fn begin(kernel: &Kernel, spec: KeyspaceSpec, source: u64, until_ms: u64) -> Lif
     let keeps_record_keys = spec.kind.is_topic() && kernel.features().has_restored_record_keys();
     let (spec, disks) = (Box::new(spec), kernel.storing_disks());
     LifecycleStep::Restore { spec, source, disks, until_ms, keeps_record_keys }
+}
+
+/// The time before which the events of a restore must be stamped; `None` for any other keyspace.
+pub(crate) fn restores_before(kernel: &Kernel, keyspace: &Keyspace) -> Option<HybridTime> {
+    let began = keyspace.import.filter(|_| keyspace.is_restoring())?.began;
+    // A standby takes events that are newer than itself, but none that are ahead of the cluster.
+    let now_ms = keyspace.lifecycle.standby.map_or(0, |_| latest_time_ms(kernel));
+    Some(began.max(HybridTime::new(now_ms.min(HybridTime::PHYSICAL_MS_MAX), 0)))
 }
 
 /// Checks that the disks that a restore has filled are still there.

@@ -19,6 +19,7 @@ mod access;
 mod calls;
 mod cleanup;
 mod dead_letters;
+pub mod growth;
 mod handlers;
 mod open_jobs;
 mod operation;

@@ -23,7 +23,7 @@
 use starling_event::Reader;
 use starling_wire::{Durability, KEYSPACE_NAME_SIZE_MAX, Level, LogRetention};
 
-use crate::keyspaces::KeyspaceSpec;
+use crate::keyspaces::{KeyspaceSpec, WriteRule};
 
 const VERSION: u8 = 2;
 const HEADER_SIZE: usize = 21;
@@ -60,7 +60,7 @@ pub(super) fn encode(settings: &KeyspaceSpec) -> Vec<u8> {
         LogRetention::Forever => LOG_FOREVER,
     };
     let log = log | settings.log_bytes.map_or(0, |_| LOG_BYTES);
-    out.push(bounds | u8::from(settings.conditional_only) << 2 | log);
+    out.push(bounds | u8::from(settings.is_conditional_only()) << 2 | log);
     out.extend_from_slice(&versions.unwrap_or(0).to_le_bytes());
     out.extend_from_slice(&age_ms.unwrap_or(0).to_le_bytes());
     out.push(u8::try_from(settings.log_count().trailing_zeros()).expect("at most 32"));
@@ -116,7 +116,7 @@ pub(super) fn decode(bytes: &[u8]) -> Option<KeyspaceSpec> {
         },
         history_versions_max: (header[7] & 1 != 0).then_some(versions),
         history_age_ms_max: (header[7] & 2 != 0).then_some(age_ms),
-        conditional_only: header[7] & 4 != 0,
+        writes: if header[7] & 4 == 0 { WriteRule::Plain } else { WriteRule::ConditionalOnly },
         log_retention,
         log_bytes,
         ..KeyspaceSpec::named(std::str::from_utf8(from.0).ok()?)
@@ -157,7 +157,7 @@ mod tests {
             sync in any::<bool>(),
             history_versions_max in any::<Option<u32>>(),
             history_age_ms_max in any::<Option<u64>>(),
-            conditional_only in any::<bool>(),
+            writes in prop::sample::select(&[WriteRule::Plain, WriteRule::ConditionalOnly]),
             log_retention in any_log_retention(),
             log_bytes in any::<Option<u64>>(),
         ) -> KeyspaceSpec {
@@ -170,7 +170,7 @@ mod tests {
                 durability,
                 history_versions_max,
                 history_age_ms_max,
-                conditional_only,
+                writes,
                 log_retention,
                 log_bytes,
                 ..KeyspaceSpec::named(&name)
@@ -204,7 +204,7 @@ mod tests {
             durability: Durability::Sync,
             history_versions_max: Some(10),
             history_age_ms_max: None,
-            conditional_only: false,
+            writes: WriteRule::Plain,
             log_retention: LogRetention::Node,
             log_bytes: None,
             ..KeyspaceSpec::named("orders")

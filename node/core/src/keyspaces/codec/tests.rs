@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use starling_wire::{Durability, Level, LogRetention};
+use starling_wire::{Ancestor, Durability, Level, LogRetention, StandbyPhase};
 
 use super::*;
-use crate::keyspaces::{Enforced, Fingerprint, Kind, Stage};
+use crate::keyspaces::{Enforced, Fingerprint, Kind, Seal, SealStage, Stage, Standby, WriteRule};
 use crate::testing::page::{self, stamp};
 
 fn sample_settings() -> KeyspaceSpec {
@@ -18,7 +18,9 @@ fn sample_settings() -> KeyspaceSpec {
         durability: Durability::Sync,
         history_versions_max: Some(10),
         history_age_ms_max: Some(60_000),
-        conditional_only: false,
+        writes: WriteRule::Plain,
+        is_read_only: false,
+        ancestors: Vec::new(),
         log_retention: LogRetention::AgeMs(3_600_000),
         log_bytes: Some(1 << 30),
         has_compacted_log: false,
@@ -63,6 +65,8 @@ fn the_page_has_the_keyspaces_with_their_prefixes() {
         is_protected: true,
         former: Some(KeyspaceId(258)),
         keeps_record_keys: false,
+        seal: None,
+        standby: None,
     };
     let mut all = sample(lifecycle, Some(60_000), Ring::decode(&page::example("Ring prefix")[5..]));
     all.logins = Logins { decided: stamp("2000.2@7"), are_required: true };
@@ -74,8 +78,8 @@ fn the_page_has_the_keyspaces_with_their_prefixes() {
     let parts: Vec<_> = rows.iter().map(|row| row[1].split(['[', ']']).nth(1).unwrap()).collect();
     page::check(&parts, &all.encode());
     assert_eq!(Keyspaces::decode(&all.encode()), Some(all));
-    // The padding stands in for the field of a new flag.
-    let padded = [&page::example("Lives prefix")[5..], &[1, 0, 0, 0, 0, 0, 0, 0]].concat();
+    // The padding stands in for the fields of further flags.
+    let padded = [&page::example("Lives prefix")[5..], &[1, 0, 0, 0, 0, 0, 0, 0, 0]].concat();
     page::check_flags("Lives prefix", "flags", |flags| {
         Lifecycle::decode(&mut Reader(&changed(&padded, 0, &[flags]))).is_ok()
     });
@@ -104,7 +108,9 @@ fn the_page_has_the_prefix_of_settings() {
     let kind =
         Kind::Topic { first_partitions: 6, has_key_index: true, compaction_lag_ms: Some(5000) };
     let enforced = Enforced { age: true, bytes: true, compaction_lag_ms_max: Some(60_000) };
-    let spec = KeyspaceSpec { kind, partitions: 12, enforced, ..sample_settings() };
+    let ancestors = vec![Ancestor { id: 258, partitions: 6, lost_after_ms: Some(3000) }];
+    let topic = KeyspaceSpec { kind, partitions: 12, enforced, ..sample_settings() };
+    let spec = KeyspaceSpec { is_read_only: true, ancestors, ..topic };
     let bytes = spec.encode(&[(2, 70)].into());
     page::check(&["Settings prefix", "Settings"], &bytes);
     let table = KeyspaceSpec { has_compacted_log: true, log_bytes: None, ..sample_settings() };
@@ -112,6 +118,31 @@ fn the_page_has_the_prefix_of_settings() {
     page::check_flags("Settings prefix", "flags", |flags| {
         [&bytes, &table].iter().any(|it| KeyspaceSpec::decode(&changed(it, 1, &[flags])).is_some())
     });
+    let ordered = KeyspaceSpec { writes: WriteRule::Ordered, ..sample_settings() };
+    let ordered = ordered.encode(&BTreeMap::new());
+    page::check_flags("Settings prefix", "more flags", |flags| {
+        KeyspaceSpec::decode(&changed(&ordered, 7, &[flags])).is_some()
+    });
+}
+
+#[test]
+fn the_page_has_seals_and_standbys() {
+    let number = stamp("2000.2@7").time;
+    let seal = Seal { number, stage: SealStage::Draining, follows_plain_writes: true };
+    let standby = Standby { until_ms: 3000, phase: StandbyPhase::Stopped };
+    let encoded = |lifecycle: Lifecycle| {
+        let mut out = Writer::default();
+        lifecycle.encode(None, &mut out);
+        assert_eq!(Lifecycle::decode(&mut Reader(&out.0)).unwrap(), (lifecycle, None));
+        out.0
+    };
+    let sealed = encoded(Lifecycle { seal: Some(seal), ..Lifecycle::default() });
+    let following = encoded(Lifecycle { standby: Some(standby), ..Lifecycle::default() });
+    page::check(&["Seal"], &sealed[9..]);
+    page::check(&["Standby"], &following[9..]);
+    let with = |bytes, last| Lifecycle::decode(&mut Reader(&changed(bytes, 17, &[last]))).ok();
+    page::check_flags("Seal", "flags", |flags| with(&sealed, flags).is_some());
+    page::check_variants("Standby", "phase", |it| Some(with(&following, it)?.0.standby?.phase));
 }
 
 #[test]

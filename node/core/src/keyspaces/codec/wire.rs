@@ -7,7 +7,7 @@ use starling_wire::{
 
 use crate::base::error::Refusal;
 use crate::keyspaces::settings::{check_separator, require};
-use crate::keyspaces::{Enforced, Keyspace, KeyspaceSpec, Kind, Stage};
+use crate::keyspaces::{Enforced, Keyspace, KeyspaceSpec, Kind, Stage, WriteRule};
 
 impl From<KeyspaceSettings> for KeyspaceSpec {
     fn from(settings: KeyspaceSettings) -> Self {
@@ -24,6 +24,8 @@ impl KeyspaceSpec {
             }
             None => Kind::Keyed { separator: layout.separator },
         };
+        let writes =
+            if settings.conditional_only { WriteRule::ConditionalOnly } else { WriteRule::Plain };
         Self {
             kind,
             partitions: layout.partitions(&settings),
@@ -32,7 +34,8 @@ impl KeyspaceSpec {
             write_level: settings.write_level,
             read_level: settings.read_level,
             durability: settings.durability,
-            conditional_only: settings.conditional_only,
+            writes,
+            is_read_only: false,
             history_versions_max: settings.history_versions_max,
             history_age_ms_max: settings.history_age_ms_max,
             log_retention: settings.log_retention,
@@ -40,6 +43,7 @@ impl KeyspaceSpec {
             has_compacted_log: false,
             enforced: Enforced::default(),
             ttl_ms,
+            ancestors: Vec::new(),
         }
     }
 
@@ -69,7 +73,7 @@ impl KeyspaceSpec {
     pub fn to_request(&self) -> Request {
         let (settings, layout) = (self.to_settings(), self.to_layout());
         match self.ttl_ms {
-            _ if self.has_compacted_log => {
+            _ if self.has_compacted_log || self.writes == WriteRule::Ordered => {
                 Request::KeyspaceDefine { settings, layout, options: self.to_options().into() }
             }
             Some(ttl_ms) => Request::KeyspaceCreateExpiring { settings, layout, ttl_ms },
@@ -87,7 +91,7 @@ impl KeyspaceSpec {
             write_level: self.write_level,
             read_level: self.read_level,
             durability: self.durability,
-            conditional_only: self.conditional_only,
+            conditional_only: self.is_conditional_only(),
             history_versions_max: self.history_versions_max,
             history_age_ms_max: self.history_age_ms_max,
             log_retention: self.log_retention,
@@ -97,7 +101,14 @@ impl KeyspaceSpec {
 
     /// Its options that do not have their defaults.
     pub fn to_options(&self) -> Vec<KeyspaceOption> {
-        KeyspaceOption::list(self.ttl_ms, self.has_compacted_log)
+        let mut options = KeyspaceOption::list(self.ttl_ms, self.has_compacted_log);
+        let switches = [
+            KeyspaceOption::switch(KeyspaceOption::ORDERED, self.writes == WriteRule::Ordered),
+            KeyspaceOption::switch(KeyspaceOption::READ_ONLY, self.is_read_only),
+        ];
+        options.extend(switches.into_iter().filter(|option| option.value != 0));
+        options.extend(self.ancestors.iter().flat_map(|ancestor| ancestor.to_options()));
+        options
     }
 
     /// Its kind, as the protocol has it.
@@ -120,16 +131,20 @@ impl Keyspace {
             Stage::Restoring { .. } => KeyspaceStage::Restoring,
             Stage::Dropped { .. } => KeyspaceStage::Dropped { at_ms: self.dropped_ms()? },
         };
+        // A backup may call a keyspace read-only only if its logs are complete.
+        let settings = KeyspaceSpec { is_read_only: self.is_sealed(), ..self.settings.clone() };
+        // Released clients would take the cursors of the former keyspace without widening them.
+        let former = self.lifecycle.former.filter(|_| !self.has_grown());
         Some(KeyspaceState {
             id: self.id.0,
             name: self.settings.name.clone(),
             partitions: self.settings.log_count(),
-            settings: self.settings.encode(&self.starts).into(),
+            settings: settings.encode(&self.starts).into(),
             created_ms: self.created.time.physical_ms(),
             stage,
             is_protected: self.lifecycle.is_protected,
             source: self.import.map(|import| import.source),
-            former: self.lifecycle.former.map(|id| id.0),
+            former: former.map(|id| id.0),
             ttl_ms: self.settings.ttl_ms,
         })
     }

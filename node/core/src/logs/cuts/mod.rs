@@ -596,7 +596,9 @@ fn replicas_of(kernel: &Kernel, comparisons: &Comparisons, log: LogId) -> Option
     // Comparing with a majority is enough: each cut was accepted by at least one of its members.
     let is_compared = comparisons.meets(kernel, &quorum);
     let keyspace = kernel.keyspaces.get_id(log.keyspace)?;
-    let is_ordered_only = keyspace.settings.conditional_only && !keyspace.is_importing();
+    let is_ordered_only = keyspace.settings.is_ordered()
+        && !keyspace.may_have_plain_writes()
+        && !keyspace.is_importing();
     Some(Replicas {
         quorum,
         others,

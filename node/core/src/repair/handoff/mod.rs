@@ -68,8 +68,17 @@ impl Handoff {
         }
     }
 
-    /// Whether hints from earlier epochs may still be addressed to nodes that are no longer
-    /// replicas of their partitions.
+    /// Starts to deliver the hints that storage holds now. [`Self::is_readdressing`] tells when they
+    /// are gone.
+    pub(crate) fn flush(&mut self, kernel: &Kernel) {
+        for node in kernel.cluster.members() {
+            self.deliveries.note_hint(node);
+            self.owe(node);
+        }
+    }
+
+    /// Whether hints from before the last flush are left, or hints from earlier epochs. Those may be
+    /// addressed to nodes that are no longer replicas of their partitions.
     pub(crate) fn is_readdressing(&self) -> bool {
         !self.owed.is_empty()
     }

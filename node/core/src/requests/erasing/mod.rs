@@ -22,7 +22,7 @@ mod round;
 mod spread;
 
 use starling_clock::NodeId;
-use starling_storage::{Erasure, ErasureReport, PurgeStage};
+use starling_storage::{Erasure, ErasureReport, KeyspaceId, PurgeStage};
 use starling_wire::{EraseRequest, EraseResponse, ErasuresRequest, Header, Response};
 
 use crate::base::error::Refusal;
@@ -77,6 +77,11 @@ impl Erasing {
             backlog: Backlog::default(),
             look_at: None,
         }
+    }
+
+    /// Whether this node is carrying out an erasure in the keyspace.
+    pub(crate) fn is_erasing(&self, keyspace: KeyspaceId) -> bool {
+        self.requests.iter().any(|request| request.keyspace() == Some(keyspace))
     }
 
     /// Takes a client's request to erase something.

@@ -55,6 +55,9 @@ impl ErasurePlan {
                 dropped.filter(|_| kernel.knows_all_keyspaces()).ok_or(refusal)
             })?,
         };
+        if keyspace.is_live() {
+            kernel.keyspaces.check_writable(&keyspace)?;
+        }
         let is_prefix = matches!(request, EraseRequest::Prefix { .. });
         let is_counted = matches!(request, EraseRequest::CountedKeys(_));
         let mut keys = BTreeSet::new();
@@ -96,7 +99,7 @@ impl ErasurePlan {
         let partitions = all_partitions(kernel, &keyspace);
         let mut keys = Keys::new(kernel, &keyspace, header.request, keys, &partitions, is_counted);
         keys.existed.take_if(|_| !others.is_empty());
-        let may_have_locks = keyspace.settings.conditional_only
+        let may_have_locks = keyspace.settings.is_ordered()
             && !keyspace.is_topic()
             && !keyspace.is_importing()
             && kernel.features().has_lock_holders();

@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use starling_clock::{NodeId, Stamp};
+use starling_storage::KeyspaceId;
 use starling_storage::{ErasureReport, LogId};
 use starling_wire::{EraseResponse, Level, Response};
 
@@ -81,6 +82,10 @@ impl Work for Request {
 }
 
 impl Request {
+    pub(super) fn keyspace(&self) -> Option<KeyspaceId> {
+        self.plan.as_ref().map(ErasurePlan::keyspace)
+    }
+
     pub(super) fn erase(
         client: Client,
         deadline: Instant,

@@ -19,6 +19,7 @@
 //! - A producer of which no member has a recent record may begin at any number, as in Apache Kafka.
 
 mod query;
+mod recall;
 mod sequences;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,6 +43,7 @@ use crate::runtime::operations::{Next, OperationIds, Operations};
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 use crate::topology::format::Features;
 use query::SequenceQuery;
+use recall::Recall;
 use sequences::{Sequences, Turn};
 use starling_storage::batch::first_sequence;
 use starling_storage::{Annotation, Expected, OrderedWrite, Role, SHORT_SPAN_MAX};
@@ -50,6 +52,7 @@ use starling_storage::{Annotation, Expected, OrderedWrite, Role, SHORT_SPAN_MAX}
 #[derive(Debug)]
 pub(crate) struct Producers {
     pub(crate) operations: Operations<Producing>,
+    pub(crate) recalls: Operations<Recall>,
     sequences: Sequences,
 }
 
@@ -90,16 +93,22 @@ enum PieceState {
 
 impl Producers {
     pub(crate) fn new(ids: &mut OperationIds) -> Self {
-        Self { operations: Operations::new(ids), sequences: Sequences::default() }
+        Self {
+            operations: Operations::new(ids),
+            recalls: Operations::new(ids),
+            sequences: Sequences::default(),
+        }
     }
 
     pub(crate) fn handle(&mut self, writes: &Writes, kernel: &mut Kernel, id: u64, batch: Batch) {
-        match self.begin(writes, kernel, id, batch) {
-            Ok(work) => _ = self.operations.launch(work),
-            Err(rejected) => {
-                kernel.outputs.push_back(Output::Produced { id, result: Err(rejected).into() });
-            }
+        if let Err(rejected) = self.begin(writes, kernel, id, batch) {
+            kernel.outputs.push_back(Output::Produced { id, result: Err(rejected).into() });
         }
+    }
+
+    /// Whether a batch for this keyspace is being written.
+    pub(crate) fn is_writing(&self, keyspace: KeyspaceId) -> bool {
+        self.operations.iter().any(|batch| batch.keyspace == keyspace)
     }
 
     fn begin(
@@ -108,13 +117,25 @@ impl Producers {
         kernel: &mut Kernel,
         id: u64,
         batch: Batch,
-    ) -> Result<Producing, Rejected> {
+    ) -> Result<(), Rejected> {
         let Batch { keyspace, partition, source, records, timeout_ms } = batch;
         let ends = records.first().zip(records.last());
         let requests = ends.map(|(first, last)| (first.request, last.request));
         let mut requests = requests.ok_or(Refusal::Malformed("a batch has at least one record"))?;
         let known = kernel.keyspace_with(keyspace)?;
         let events = checked(kernel, &known, partition, records)?;
+        let timeout_ms = timeout_ms.clamp(1, kernel.limits.request_timeout_ms_max);
+        if let Some(objection) = objection(kernel, &known, &events, source.is_some())? {
+            if known.is_topic() && 1 < events.len() {
+                return Err(Rejected::Partly);
+            }
+            kernel.check_serving()?;
+            kernel.check_ring()?;
+            kernel.check_disk()?;
+            kernel.admit_batch()?;
+            self.recalls.launch(Recall::new(id, &events, objection, timeout_ms));
+            return Ok(());
+        }
         if known.is_topic() {
             requests.0.sequence = first_sequence(&events[0]);
         }
@@ -122,7 +143,7 @@ impl Producers {
             return Err(Rejected::OldFormat);
         }
         let now = kernel.now.mono;
-        let deadline = now.plus_ms(timeout_ms.clamp(1, kernel.limits.request_timeout_ms_max));
+        let deadline = now.plus_ms(timeout_ms);
         let turn = source.map(|it| self.sequences.begin(now, it, requests.0.sequence));
         let turn = turn.unwrap_or(Turn::Write);
         let query = match turn {
@@ -146,7 +167,7 @@ impl Producers {
         }
         kernel.admit_batch()?;
         kernel.counters.writes += count;
-        Ok(Producing {
+        self.operations.launch(Producing {
             id,
             keyspace,
             source,
@@ -158,7 +179,8 @@ impl Producers {
             last,
             failure: None,
             deadline,
-        })
+        });
+        Ok(())
     }
 
     /// Drives the operations that are ready.
@@ -166,8 +188,18 @@ impl Producers {
         while let Some((piece, result)) = writes.poll_appended() {
             if let Some(batch) = self.operations.tell(piece.operation) {
                 batch.handle_piece(piece.number, result);
+            } else if let Some(recall) = self.recalls.tell(piece.operation) {
+                recall.handle_probe(piece.number, result);
             }
         }
+        drive_ready!(self.recalls, kernel, |context, recall| {
+            let result = recall.drive(writes, context);
+            let next = Next::new(result.is_some(), None);
+            if let Some(result) = result {
+                context.kernel.answer_batch(recall.id, result.into());
+            }
+            next
+        });
         drive_ready!(self.operations, kernel, |context, work| self
             .drive_batch(writes, context, work));
     }
@@ -223,9 +255,6 @@ fn checked(
             "a batch names a partition if and only if it is for a topic that has it",
         ));
     }
-    if keyspace.settings.conditional_only {
-        return Err(Refusal::ConditionalOnly { name: keyspace.settings.name.0.clone() });
-    }
     let partitioning = kernel.cluster.partitioning(keyspace);
     let event = |Record { request, key, action, attributes, payload }| {
         check_key(&key)?;
@@ -258,7 +287,6 @@ fn checked(
             attributes,
             payload,
         };
-        keyspace.check_values(&event)?;
         if event.is_batch() {
             deadlines::check_batch(kernel, &event)?;
         } else {
@@ -267,6 +295,22 @@ fn checked(
         Ok(event)
     };
     records.into_iter().map(event).collect()
+}
+
+/// Checks that the keyspace takes these records. A numbered batch may be a retry, so its refusal is only
+/// returned as an objection, which holds unless the batch is in the log.
+fn objection(
+    kernel: &Kernel,
+    keyspace: &Keyspace,
+    events: &[Event],
+    is_numbered: bool,
+) -> Result<Option<Refusal>, Refusal> {
+    if !keyspace.settings.is_conditional_only() {
+        return kernel.keyspaces.check_write(keyspace, events, is_numbered);
+    }
+    let refusal = Refusal::ConditionalOnly { name: keyspace.settings.name.0.clone() };
+    // Before there were seals, no keyspace could become conditional-only.
+    if is_numbered && kernel.features().has_seals() { Ok(Some(refusal)) } else { Err(refusal) }
 }
 
 /// Checks that every piece can be written, so that none is if one cannot.

@@ -76,9 +76,7 @@ pub(super) async fn run(cx: &mut Context, attempt: &Attempt) -> Answer {
                 locker::release(cx, attempt);
                 let step = attempt.plan.place_of(step.0, &step.1);
                 let step = step.filter(|_| digest == attempt.plan.digest);
-                return step
-                    .map(|step| RefusedStep { step, reason, found: None }.into())
-                    .ok_or(ID_REUSED);
+                return step.map(|step| RefusedStep::new(step, reason).into()).ok_or(ID_REUSED);
             }
             ref undecided => {
                 undecided.as_ref().map(|stored| (&stored.status, stored.stamp)).unzip()

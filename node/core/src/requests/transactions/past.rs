@@ -67,7 +67,7 @@ fn is_future(kernel: &Kernel, at: Stamp) -> bool {
 /// Whether the keyspace may contain events that transactions wrote, and that record the stamp of the
 /// commit decision besides their own stamp.
 fn takes_transactions(kernel: &Kernel, keyspace: &Keyspace) -> bool {
-    keyspace.settings.conditional_only && !keyspace.is_topic() && kernel.features().has_past_scans()
+    keyspace.settings.is_ordered() && !keyspace.is_topic() && kernel.features().has_past_scans()
 }
 
 /// Whether a read must settle the logs first.

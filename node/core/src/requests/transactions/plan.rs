@@ -20,7 +20,6 @@ use starling_wire::codec::{self, Blob};
 use starling_wire::{
     Header, NewEvent, Rejected, RejectionReason, Response, StepCondition, StepOperation,
     StepOutcome, StepRefusal, TRANSACTION_BYTES_MAX, TRANSACTION_STEPS_MAX, TransactionStep,
-    Violation,
 };
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128_with_seed};
 
@@ -63,9 +62,10 @@ pub(super) struct Part {
     pub(super) steps: Vec<Step>,
     /// The index of each step in the client's request.
     pub(super) places: Vec<usize>,
-    /// The steps whose values do not fit the schema, by their indexes in the client's request. Such a
-    /// step writes nothing: the transaction is refused, unless an earlier attempt of it has committed.
-    violations: BTreeMap<usize, Box<Violation>>,
+    /// The refusals of the steps that their keyspace does not allow, by their indexes in the client's
+    /// request. Such a step writes nothing: the transaction is refused, unless an earlier attempt of it
+    /// has committed.
+    objections: BTreeMap<usize, Refusal>,
 }
 
 /// The step that caused a transaction to be refused, and why. `step` is its index in the client's
@@ -76,12 +76,23 @@ pub(super) struct RefusedStep {
     pub(super) reason: StepRefusal,
     /// The value of the step's key, if it has one and its log has told it.
     pub(super) found: Option<Box<starling_wire::Version>>,
+    /// Set if the step had a condition that never holds: the refusal that this stood for.
+    objection: Option<Box<Refusal>>,
+}
+
+impl RefusedStep {
+    pub(super) fn new(step: usize, reason: StepRefusal) -> Self {
+        Self { step, reason, found: None, objection: None }
+    }
 }
 
 impl From<RefusedStep> for Response {
     fn from(refused: RefusedStep) -> Self {
         let step = u8::try_from(refused.step).expect("a transaction has at most 100 steps");
         match (refused.reason, refused.found) {
+            _ if let Some(objection) = refused.objection => {
+                Self::Error(Refusal::InStep(refused.step, objection).into())
+            }
             // Clients get the same error as for a step that puts such a value.
             (StepRefusal::Unfit(violation), _) => Self::Error(
                 Refusal::InStep(refused.step, Box::new(Refusal::Unfit(violation))).into(),
@@ -120,7 +131,10 @@ impl Plan {
             let log = LogId { keyspace: keyspace.id, partition };
             let maker = EventMaker { kernel, keyspace: &keyspace, log, id, label, events };
             let mut step = maker.step(asked).map_err(in_step)?;
-            let violation = check_schema(&keyspace, header, &mut step).map_err(in_step)?;
+            let objection = match events {
+                0 => None,
+                _ => check_in_keyspace(kernel, &keyspace, header, &mut step).map_err(in_step)?,
+            };
             let of_step = if is_format_6 {
                 digest_of(asked, &step)
             } else {
@@ -136,12 +150,12 @@ impl Plan {
                 created,
                 steps: Vec::new(),
                 places: Vec::new(),
-                violations: BTreeMap::new(),
+                objections: BTreeMap::new(),
             };
             let part = parts.entry(log).or_insert_with(new);
             part.steps.push(step);
             part.places.push(place);
-            part.violations.extend(violation.map(|it| (place, it)));
+            part.objections.extend(objection.map(|it| (place, it)));
         }
         let parts = parts.into_values().collect();
         Ok(Self {
@@ -188,7 +202,7 @@ impl Plan {
             size += outcome.size();
             if TRANSACTION_BYTES_MAX < size {
                 let reason = StepRefusal::Rejected(Rejected::from(RejectionReason::TooLarge));
-                return Err(RefusedStep { step, reason, found: None });
+                return Err(RefusedStep::new(step, reason));
             }
         }
         Ok(outcomes)
@@ -209,8 +223,8 @@ impl Part {
         found: Option<Box<starling_wire::Version>>,
     ) -> RefusedStep {
         let step = self.places.get(usize::from(place)).copied().unwrap_or(self.places[0]);
-        let reason = self.violations.get(&step).map_or(reason, |it| StepRefusal::Unfit(it.clone()));
-        RefusedStep { step, reason, found }
+        let objection = self.objections.get(&step).cloned().map(Box::new);
+        RefusedStep { step, reason, found, objection }
     }
 }
 
@@ -252,11 +266,14 @@ fn check_keyspace(keyspace: &Keyspace) -> Result<(), Refusal> {
     let name = &keyspace.settings.name.0;
     if is_internal(name) || keyspace.is_topic() {
         return Err(Refusal::OutOfBounds(
-            "topics and the cluster's own keyspaces take no transactions: use a conditional-only keyspace (starling keyspace create --conditional-only)",
+            "topics and the cluster's own keyspaces take no transactions: use an ordered keyspace (starling keyspace create --ordered)",
         ));
     }
-    if !keyspace.settings.conditional_only {
-        return Err(Refusal::NotConditionalOnly { name: name.clone() });
+    if !keyspace.settings.is_ordered() {
+        return Err(Refusal::NotOrdered { name: name.clone() });
+    }
+    if keyspace.may_have_plain_writes() {
+        return Err(Refusal::Sealing);
     }
     if keyspace.is_importing() {
         return Err(Refusal::OutOfBounds(
@@ -266,19 +283,21 @@ fn check_keyspace(keyspace: &Keyspace) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Checks the values that a step puts. In a repeated transaction, a step that does not fit gets a
-/// condition that never holds, and the result is its violation.
-fn check_schema(
+/// Checks a step of a transaction that writes against the schema and the access of its keyspace. In a
+/// repeated transaction, a step that fails gets a condition that never holds, and the result is its
+/// refusal.
+fn check_in_keyspace(
+    kernel: &Kernel,
     keyspace: &Keyspace,
     header: &Header,
     step: &mut Step,
-) -> Result<Option<Box<Violation>>, Refusal> {
-    let Operation::Write(events) = &step.operation else { return Ok(None) };
-    let violation = keyspace.check_write(events, header.attempt > 0)?;
-    if violation.is_some() {
+) -> Result<Option<Refusal>, Refusal> {
+    let values = if let Operation::Write(events) = &step.operation { &events[..] } else { &[] };
+    let objection = kernel.keyspaces.check_write(keyspace, values, header.attempt > 0)?;
+    if objection.is_some() {
         step.expected = Expected::Never;
     }
-    Ok(violation)
+    Ok(objection)
 }
 
 /// Derives the id of a status from the request id and the sum of the hashes of the request's keys.

@@ -18,6 +18,7 @@ use starling_wire::{Level, Response};
 use super::Writes;
 use super::ordered::{self, Bounds, Origin};
 use super::search::{Places, Search, Seeker};
+use crate::base::error::Refusal;
 use crate::base::types::{Client, Instant};
 use crate::requests::reads::answer::ReadFailure;
 use crate::requests::reads::route::ReadParams;
@@ -34,8 +35,8 @@ pub(crate) struct Waiting {
     newest: Option<Stamp>,
     /// The ring partitions that are yet to be probed.
     unprobed: Vec<u32>,
-    /// Set if the write does not fit the schema, and so only looks for its earlier attempt.
-    violation: Option<Box<starling_wire::Violation>>,
+    /// Set if the write only looks for its earlier attempt: the refusal if there is none.
+    objection: Option<Refusal>,
 }
 
 /// Begins the search for a client that is admitted.
@@ -45,14 +46,14 @@ pub(super) fn begin(
     client: Client,
     write: OrderedWrite,
     bounds: Bounds,
-    violation: Option<Box<starling_wire::Violation>>,
+    objection: Option<Refusal>,
 ) {
     let deadline = kernel.now.mono.plus_ms(bounds.timeout_ms);
     let params = ReadParams { keyspace: write.log().keyspace, level: Level::Quorum, deadline };
     let key = write.events()[0].key.clone();
     writes.bytes += write.size();
     let waiting =
-        Waiting { client, write, bounds, deadline, newest: None, unprobed: Vec::new(), violation };
+        Waiting { client, write, bounds, deadline, newest: None, unprobed: Vec::new(), objection };
     Search::begin(writes, kernel, params, key, Seeker::Ordered(Box::new(waiting)));
 }
 
@@ -107,7 +108,7 @@ impl Waiting {
             ordered::launch(writes, kernel, origin, probe, bounds).probes_for = Some(self);
         } else {
             let work = ordered::launch(writes, kernel, origin, self.write, bounds);
-            (work.newest, work.violation) = (self.newest, self.violation);
+            (work.newest, work.objection) = (self.newest, self.objection);
         }
     }
 }

@@ -96,11 +96,13 @@ fn expectation(keyspace: &Keyspace, expected: Expectation) -> Result<Expected, R
         Expectation::Any => Ok(Expected::Older),
         Expectation::Absent => Ok(Expected::Absent),
         Expectation::Version(stamp) => Ok(Expected::Version(stamp.0)),
-        Expectation::Revision(revision) if keyspace.settings.conditional_only => {
-            Ok(Expected::Revision(revision))
+        Expectation::Revision(revision) if keyspace.settings.is_ordered() => {
+            // A late plain write would restart the count.
+            let is_counted = !keyspace.may_have_plain_writes();
+            is_counted.then_some(Expected::Revision(revision)).ok_or(Refusal::Sealing)
         }
         Expectation::Revision(_) => Err(Refusal::OutOfBounds(
-            "only a conditional-only keyspace counts revisions: expect a version instead",
+            "only an ordered keyspace counts revisions: expect a version instead",
         )),
     }
 }

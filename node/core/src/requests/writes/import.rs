@@ -13,7 +13,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use starling_clock::{NodeId, Stamp};
+use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::{Annotation, Event, KeyspaceId, Provenance};
 use starling_wire::{Header, ImportRequest, Response, Row};
 
@@ -131,7 +131,7 @@ fn checked(
     let mut events: Vec<Event> = Vec::with_capacity(rows.len());
     for mut row in rows {
         row.version.attributes.0 = checked_attributes(keyspace, &row.version.attributes.0)?;
-        let mut event = old_event(kernel, keyspace, import, row)?;
+        let mut event = old_event(kernel, keyspace, import.began, row)?;
         keyspace.check_values(&event)?;
         super::deadlines::set_by_stamp(kernel, keyspace, &mut event)?;
         if events
@@ -154,14 +154,14 @@ fn checked_attributes(keyspace: &Keyspace, attributes: &Bytes) -> Result<Bytes, 
     if annotation != (Annotation { revision: annotation.revision, ..Annotation::default() }) {
         return Err(Refusal::Malformed("the annotation of an imported event has only a revision"));
     }
-    Ok(if keyspace.settings.conditional_only { attributes.clone() } else { plain })
+    Ok(if keyspace.settings.is_ordered() { attributes.clone() } else { plain })
 }
 
-/// Converts a row to an event that keeps the row's stamp.
+/// Converts a row to an event that keeps the row's stamp, which must be `before` this time.
 pub(crate) fn old_event(
     kernel: &Kernel,
     keyspace: &Keyspace,
-    import: Import,
+    before: HybridTime,
     Row { key, version }: Row,
 ) -> Result<Event, Refusal> {
     // A backup has the locks of its time.
@@ -169,7 +169,7 @@ pub(crate) fn old_event(
     super::check_payload(kernel, version.payload.len())?;
     let stamp: Stamp = version.stamp.0;
     // Storage reserves the stamps of the first millisecond for its own marks.
-    if stamp.time.physical_ms() == 0 || import.began <= stamp.time {
+    if stamp.time.physical_ms() == 0 || before <= stamp.time {
         return Err(Refusal::OutOfBounds(
             "an imported event must be stamped after 1970 and before the import began",
         ));

@@ -3,6 +3,7 @@
 //! no second one.
 
 use starling_clock::Stamp;
+use starling_storage::KeyspaceId;
 use starling_storage::{Event, LogId};
 use starling_wire::Level;
 
@@ -48,6 +49,10 @@ impl Receiver for Retry {
 }
 
 impl Retry {
+    pub(super) fn keyspace(&self) -> KeyspaceId {
+        self.plan.event.keyspace
+    }
+
     /// Looks for the event of an earlier attempt on a quorum that overlaps with every write at this
     /// level, as far as replicas are reachable. `None` if no replica can be asked.
     fn reader(&self, kernel: &Kernel) -> Option<Reader> {

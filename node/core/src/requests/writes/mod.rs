@@ -29,7 +29,7 @@ use std::collections::{BTreeSet, VecDeque};
 use bytes::Bytes;
 use starling_clock::{HybridTime, Stamp};
 use starling_mutation::{self as mutation, Mutation};
-use starling_storage::{Action, Annotation, Event, Lock, LogId};
+use starling_storage::{Action, Annotation, Event, KeyspaceId, Lock, LogId};
 use starling_wire::{
     Condition, Durability, FirstAnswer, Header, Level, Response, RingPhase, Variation,
 };
@@ -88,6 +88,8 @@ pub(crate) struct Writes {
     pub(crate) overdue: Vec<Lock>,
     /// The locks for which an older write waits. Their holders have not been told yet.
     pub(crate) contested: Vec<Lock>,
+    /// The finished waits of seals for the locks of a log, each with its fence and whether it succeeded.
+    pub(crate) settled: Vec<(LogId, Stamp, bool)>,
     pub(crate) waiters: ordered::Waiters,
     dedup: Dedup,
     forwarded: ordered::Forwarded,
@@ -115,6 +117,7 @@ impl Writes {
             transacted: VecDeque::new(),
             overdue: Vec::new(),
             contested: Vec::new(),
+            settled: Vec::new(),
             waiters: ordered::Waiters::default(),
             dedup: Dedup::default(),
             forwarded: ordered::Forwarded::default(),
@@ -128,6 +131,13 @@ impl Writes {
     /// The lowest stamp that a write in flight on this node may still store in a hint.
     pub(crate) fn oldest_stamp(&self, cuts: &Cuts) -> Option<Stamp> {
         self.puts.iter().filter_map(|work| work.put.stamp()).chain(cuts.oldest_queued()).min()
+    }
+
+    /// Whether a plain write of this keyspace may still be sent to a replica, or become a hint.
+    pub(crate) fn has_plain_writes(&self, keyspace: KeyspaceId) -> bool {
+        self.puts.iter().any(|work| work.put.event().keyspace == keyspace)
+            || self.lookups.iter().any(|lookup| lookup.receiver.keyspace() == keyspace)
+            || self.searches.iter().any(|search| search.receiver.keyspace() == keyspace)
     }
 
     pub(crate) fn has_appended(&self) -> bool {
@@ -204,16 +214,16 @@ impl Writes {
         check_payload(kernel, size)?;
         let keyspace = kernel.keyspace(&write.keyspace)?;
         keyspace.check_written(&write.key)?;
-        if keyspace.settings.conditional_only {
-            return Err(Refusal::ConditionalOnly { name: keyspace.settings.name.0.clone() });
+        if keyspace.settings.is_ordered() || keyspace.settings.is_read_only {
+            return ordered::handle_plain(self, kernel, client, &header, write, &keyspace);
         }
         kernel.check_disk()?;
         let seen = seen(header.observed)?;
         let until = until(header.until)?;
         let level = write.level.unwrap_or(keyspace.settings.write_level);
         let plan = plan(kernel, &keyspace, &header, write, level)?;
-        let violation =
-            keyspace.check_write(std::slice::from_ref(&plan.event), plan.event.repeated)?;
+        let events = std::slice::from_ref(&plan.event);
+        let objection = kernel.keyspaces.check_write(&keyspace, events, plan.event.repeated)?;
         if kernel.storage_health.is_poisoned() {
             return Err(Refusal::StoragePoisoned);
         }
@@ -252,7 +262,7 @@ impl Writes {
             arrived,
             size,
             differs: false,
-            is_misfit: violation.is_some(),
+            is_misfit: objection.is_some(),
         };
         lookup::begin(self, kernel, &keyspace, job, plan);
         Ok(())

@@ -8,7 +8,7 @@
 
 use bytes::Bytes;
 use starling_mutation::{self as mutation, Mutation};
-use starling_storage::{Event, LogId};
+use starling_storage::{Event, KeyspaceId, LogId};
 use starling_wire::Level;
 
 use super::put::PutPlan;
@@ -88,6 +88,10 @@ impl Receiver for Search {
 }
 
 impl Search {
+    pub(super) fn keyspace(&self) -> KeyspaceId {
+        self.params.keyspace
+    }
+
     pub(crate) fn begin(
         writes: &mut Writes,
         kernel: &mut Kernel,

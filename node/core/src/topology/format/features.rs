@@ -272,6 +272,16 @@ impl Features {
         6 <= self.format
     }
 
+    /// A keyspace can be read-only, or ordered without being conditional-only, and can become either.
+    pub const fn has_seals(self) -> bool {
+        6 <= self.format
+    }
+
+    /// A restore can be a standby, and a keyspace can list its ancestors.
+    pub const fn has_standbys(self) -> bool {
+        6 <= self.format
+    }
+
     /// Nodes store the answers to changes over HTTP, and so recognize each other's retries.
     pub const fn has_stored_receipts(self) -> bool {
         6 <= self.format

@@ -240,8 +240,8 @@ pub(super) async fn history(
 pub(super) fn check_revisions(target: &Target) -> Result<(), Problem> {
     let snapshot = target.data.handle().snapshot();
     match snapshot.keyspaces.get(target.keyspace.name()) {
-        Some(keyspace) if !keyspace.settings.conditional_only => {
-            let detail = "only a keyspace with conditional_only has revisions: name a stamp";
+        Some(keyspace) if !keyspace.settings.is_ordered() => {
+            let detail = "only an ordered keyspace has revisions: name a stamp";
             Err(Problem::new(StatusCode::CONFLICT, "NoRevisions", detail))
         }
         _ => Ok(()),

@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use starling_client::{Client, ClientError, KeyspaceDefinition, KeyspaceSetting, LogRetention};
 use starling_core::Refusal;
-use starling_core::keyspaces::{DEFAULT_PARTITIONS, KeyspaceSpec, default_replication};
+use starling_core::keyspaces::{DEFAULT_PARTITIONS, KeyspaceSpec, WriteRule, default_replication};
 use starling_wire::{Layout, Topic};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -84,7 +84,7 @@ pub(super) async fn set(
     content::check_plain(&headers)?;
     let conditions = Conditions::of_write(&headers)?;
     let body = target.data.0.room.read(body, SETTINGS_SIZE_MAX).await?;
-    let changes: Map<String, Value> = match serde_json::from_slice(&body) {
+    let mut changes: Map<String, Value> = match serde_json::from_slice(&body) {
         Ok(changes) => changes,
         Err(_) if body.is_empty() => Map::new(),
         Err(error) => return Err(Problem::malformed(format!("expected settings: {error}"))),
@@ -95,11 +95,7 @@ pub(super) async fn set(
     let known = client.keyspace_definition(keyspace.name()).await?;
     check(&conditions, known.as_ref())?;
     let before = match &known {
-        Some((_, it)) => {
-            let ttl_ms = it.ttl().map(json::milliseconds);
-            let spec = KeyspaceSpec::from_wire(it.settings().clone(), it.layout(), ttl_ms);
-            KeyspaceSpec { has_compacted_log: it.has_compacted_log() && !it.is_topic(), ..spec }
-        }
+        Some((_, it)) => spec_of(it),
         None => KeyspaceSpec {
             replication: default_replication(client.nodes().len()),
             partitions: DEFAULT_PARTITIONS,
@@ -108,6 +104,11 @@ pub(super) async fn set(
     };
     let (mut spec, mut kind) = (before.clone(), KindFields::of(&before));
     let named = ["log_age_ms", "log_bytes"].map(|name| changes.contains_key(name));
+    let is_order_named = changes.contains_key("ordered");
+    spec.writes = rule_of(&mut changes, before.writes)?;
+    // Only a request that names a seal waits for it.
+    let orders = spec.is_ordered() && is_order_named;
+    let is_access_named = changes.contains_key("read_only");
     for (name, value) in changes {
         let wrong = |problem| Problem::malformed(format!("{name}: {problem}"));
         change(&mut spec, &mut kind, &name, value).map_err(wrong)?;
@@ -117,24 +118,86 @@ pub(super) async fn set(
         if kind.is_topic && kind.is_compacted && named == [false; 2] {
             spec.log_retention = LogRetention::Forever;
         }
+        if spec.is_read_only {
+            return Err(Problem::malformed("read_only: a new keyspace cannot be read-only"));
+        }
         let wanted = kind.define(&spec)?.with_ttl(ttl);
+        let wanted = if spec.is_ordered() { wanted.ordered() } else { wanted };
         client.define_keyspace(wanted.clone()).await?;
         // The nodes choose how much history a topic keeps.
         let created = client.keyspace_definition(keyspace.name()).await.ok().flatten();
         return data.json(json::keyspace(&created.map_or(wanted, |(_, created)| created)));
     }
-    let mut unchanged = KindFields::of(&before);
+    check_alterable(&before, &mut spec, kind)?;
+    alter(&client, &before, &spec, named).await?;
+    let name = keyspace.name();
+    if orders {
+        client.order_keyspace(name).await?;
+    }
+    if is_access_named {
+        client.set_keyspace_read_only(name, spec.is_read_only).await?;
+    }
+    let (_, altered) = client.keyspace_definition(name).await?.ok_or_else(|| unknown(name))?;
+    data.json(json::keyspace(&altered))
+}
+
+/// Refuses changes that an existing keyspace does not take, and completes the `wanted` settings.
+fn check_alterable(
+    before: &KeyspaceSpec,
+    wanted: &mut KeyspaceSpec,
+    kind: KindFields,
+) -> Result<(), Problem> {
+    let conflict = |detail| Err(Problem::new(StatusCode::CONFLICT, "KeyspaceExists", detail));
+    let mut unchanged = KindFields::of(before);
     if !unchanged.is_topic {
         unchanged.is_compacted = kind.is_compacted;
-        spec.has_compacted_log = kind.is_compacted;
+        wanted.has_compacted_log = kind.is_compacted;
     }
-    if (unchanged, before.partitions, before.conditional_only)
-        != (kind, spec.partitions, spec.conditional_only)
+    // Programs that set their keyspaces at each start must still start after a growth.
+    if (unchanged, before.is_conditional_only()) != (kind, wanted.is_conditional_only())
+        || !before.has_had_partitions(wanted.partitions)
     {
-        let detail = "partitions and conditional_only of a keyspace cannot change here, nor can topic, key_index, key_separator, and compacted of a topic";
-        return Err(Problem::new(StatusCode::CONFLICT, "KeyspaceExists", detail));
+        return conflict(
+            "partitions and conditional_only of a keyspace cannot change here, nor can topic, key_index, key_separator, and compacted of a topic",
+        );
     }
-    data.json(json::keyspace(&alter(&client, &before, &spec, named).await?))
+    if before.is_ordered() && !wanted.is_ordered() {
+        return conflict("an ordered keyspace stays ordered");
+    }
+    Ok(())
+}
+
+/// The settings of an existing keyspace.
+fn spec_of(known: &KeyspaceDefinition) -> KeyspaceSpec {
+    let ttl_ms = known.ttl().map(json::milliseconds);
+    let mut spec = KeyspaceSpec::from_wire(known.settings().clone(), known.layout(), ttl_ms);
+    spec.has_compacted_log = known.has_compacted_log() && !known.is_topic();
+    spec.is_read_only = known.is_read_only();
+    spec.ancestors = known.ancestors().to_vec();
+    if known.is_ordered() && !spec.is_ordered() {
+        spec.writes = WriteRule::Ordered;
+    }
+    spec
+}
+
+/// The rule that a request's fields `ordered` and `conditional_only` ask for, in a keyspace with the
+/// rule `before`.
+fn rule_of(changes: &mut Map<String, Value>, before: WriteRule) -> Result<WriteRule, Problem> {
+    let mut take = |name| {
+        let value = changes.remove(name).map(read::<bool>).transpose();
+        value.map_err(|problem| Problem::malformed(format!("{name}: {problem}")))
+    };
+    let (is_ordered, is_conditional_only) = (take("ordered")?, take("conditional_only")?);
+    let is_conditional_only = is_conditional_only.unwrap_or(before == WriteRule::ConditionalOnly);
+    match (
+        is_ordered.unwrap_or(is_conditional_only || before != WriteRule::Plain),
+        is_conditional_only,
+    ) {
+        (true, true) => Ok(WriteRule::ConditionalOnly),
+        (true, false) => Ok(WriteRule::Ordered),
+        (false, false) => Ok(WriteRule::Plain),
+        (false, true) => Err(Problem::malformed("a keyspace with conditional_only is ordered")),
+    }
 }
 
 /// Gives a keyspace the `wanted` settings. `named` tells which bounds of its log the request names.
@@ -143,7 +206,7 @@ async fn alter(
     before: &KeyspaceSpec,
     wanted: &KeyspaceSpec,
     named: [bool; 2],
-) -> Result<KeyspaceDefinition, Problem> {
+) -> Result<(), Problem> {
     let name = before.name.as_str();
     let ttl = wanted.ttl_ms.map(Duration::from_millis);
     // What would be refused changes nothing.
@@ -158,15 +221,14 @@ async fn alter(
     if switches_first {
         client.set_keyspace_compaction(name, wanted.has_compacted_log).await?;
     }
-    let settings = client.alter_keyspace(name, alterations(before, wanted, named)).await?;
+    client.alter_keyspace(name, alterations(before, wanted, named)).await?;
     if is_switched && !switches_first {
         client.set_keyspace_compaction(name, wanted.has_compacted_log).await?;
     }
     if wanted.ttl_ms != before.ttl_ms {
         client.set_keyspace_ttl(name, ttl).await?;
     }
-    let altered = KeyspaceDefinition::with_layout(settings, before.to_layout()).with_ttl(ttl);
-    Ok(if wanted.has_compacted_log { altered.with_compacted_log() } else { altered })
+    Ok(())
 }
 
 /// What gives a keyspace these settings.
@@ -256,7 +318,7 @@ fn change(
         "durability" => settings.durability = parse(value)?,
         "history_versions_max" => settings.history_versions_max = read(value)?,
         "history_age_ms_max" => settings.history_age_ms_max = read(value)?,
-        "conditional_only" => settings.conditional_only = read(value)?,
+        "read_only" => settings.is_read_only = read(value)?,
         "log_bytes" => settings.log_bytes = read(value)?,
         "log_age_ms" => {
             let retention = json::parse_log_age(&value);

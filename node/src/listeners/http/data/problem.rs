@@ -224,6 +224,7 @@ impl From<ClientError> for Problem {
             ClientError::Refused(it) if it.message.as_str() == TRANSACTION_ID_PARTLY_USED => {
                 return Self { detail: TRANSACTION_ID_PARTLY_USED.to_owned(), ..Self::reused() };
             }
+            ClientError::Refused(_) if error.is_read_only() => (StatusCode::CONFLICT, "ReadOnly"),
             ClientError::Refused(_) if error.is_id_reused() => {
                 return Self::reused();
             }

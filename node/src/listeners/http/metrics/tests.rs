@@ -68,6 +68,7 @@ fn observed(status: Result<Box<NodeStatus>, String>) -> Observed {
         usage: None,
         memory_bytes_max: Some(512 << 20),
         backups: vec![("orders".to_owned(), 1500)],
+        standbys: vec![("stock".to_owned(), 2500)],
     }
 }
 

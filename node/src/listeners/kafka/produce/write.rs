@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use starling_clock::{Backoff, Stamp};
 use starling_core::producers::{Batch, Placed, Record, Rejected};
-use starling_core::{Instant, Keyspace};
+use starling_core::{Instant, Keyspace, Refusal};
 use starling_event::{Partitioning, SHORT_SPAN_MAX, SPAN_MAX};
 use starling_storage::batch::Head;
 use starling_wire::codec::WireStamp;
@@ -156,6 +156,16 @@ impl Target<'_> {
                         }
                         Err(error) => error,
                     }
+                }
+                Ok(Some(Rejected::Refused(Refusal::Unfit(_)))) if !may_have_written => {
+                    return Err(Code::InvalidRecord);
+                }
+                Ok(Some(Rejected::Refused(Refusal::ReadOnly { .. }))) if !may_have_written => {
+                    return Err(Code::PolicyViolation);
+                }
+                // The caller sends each batch alone after this code.
+                Ok(Some(Rejected::Partly)) if placed.is_empty() && 1 < batches.len() => {
+                    return Err(Code::InvalidRecord);
                 }
                 Ok(Some(Rejected::Refused(refusal))) => WireError::from(refusal),
                 Ok(Some(Rejected::OutOfOrder)) if !may_have_written => {

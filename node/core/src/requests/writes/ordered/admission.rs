@@ -4,12 +4,13 @@
 use starling_clock::{HybridTime, NodeId};
 use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{Annotation, Expected, LogId, OrderedWrite};
-use starling_wire::{Condition, Header, Violation};
+use starling_wire::{Condition, Header, Level};
 
 use super::{Bounds, Origin, launch};
 use crate::base::error::Refusal;
 use crate::base::limits::CONDITIONAL_BYTES_MAX;
 use crate::base::types::Client;
+use crate::keyspaces::{Keyspace, settings};
 use crate::peer::ordered::{Envelope, decode, needs_append};
 use crate::peer::{ConditionAnswer, PeerMessage};
 use crate::requests::writes::{WriteRequest, Writes, across, check_payload, event, seen, until};
@@ -40,18 +41,66 @@ pub(in crate::requests::writes) fn handle(
     admit(writes, kernel, client, header, OrderedWrite::Conditional(event, expected))
 }
 
+/// Validates and starts a put or a delete without a condition, in a keyspace that takes no plain writes.
+pub(in crate::requests::writes) fn handle_plain(
+    writes: &mut Writes,
+    kernel: &mut Kernel,
+    client: Client,
+    header: &Header,
+    write: &WriteRequest,
+    keyspace: &Keyspace,
+) -> Result<(), Refusal> {
+    let spec = &keyspace.settings;
+    // A repeated write may have happened before the keyspace became conditional-only.
+    let is_forbidden = spec.is_conditional_only();
+    let forbidden = || Refusal::ConditionalOnly { name: spec.name.0.clone() };
+    if is_forbidden && (header.attempt == 0 || !kernel.features().has_seals()) {
+        return Err(forbidden());
+    } else if is_forbidden && keyspace.may_have_plain_writes() {
+        return Err(Refusal::Sealing);
+    }
+    let replicas = |level| settings::needed(level, spec.replication);
+    if !is_forbidden
+        && !spec.is_read_only
+        && write.level.is_some_and(|level| replicas(Level::Quorum) < replicas(level))
+    {
+        return Err(Refusal::OutOfBounds(
+            "an ordered keyspace writes to a majority of its replicas: use the level quorum",
+        ));
+    }
+    let event = event(kernel, keyspace, header, write)?;
+    let write = OrderedWrite::Records(vec![event], vec![Expected::Older]);
+    admit_with(writes, kernel, client, header, write, is_forbidden.then(forbidden))
+}
+
 /// Starts a client's ordered write, unless the node cannot accept it.
 pub(in crate::requests::writes) fn admit(
     writes: &mut Writes,
     kernel: &mut Kernel,
     client: Client,
     header: &Header,
+    write: OrderedWrite,
+) -> Result<(), Refusal> {
+    admit_with(writes, kernel, client, header, write, None)
+}
+
+/// As [`admit`]. A write with an `objection` only looks for its earlier attempt, and gets that refusal
+/// if there is none.
+fn admit_with(
+    writes: &mut Writes,
+    kernel: &mut Kernel,
+    client: Client,
+    header: &Header,
     mut write: OrderedWrite,
+    objection: Option<Refusal>,
 ) -> Result<(), Refusal> {
     let size = write.events().iter().map(|event| event.payload.len()).max().unwrap_or_default();
     // Check the size now: a cut with an oversized event could never enter the log.
     check_payload(kernel, size)?;
-    let violation = check_schema(kernel, &mut write)?;
+    let objection = objection.or(check_in_keyspace(kernel, &write)?);
+    if objection.is_some() {
+        write = probe_for(write);
+    }
     kernel.check_disk()?;
     let seen = seen(header.observed)?;
     let until = until(header.until)?;
@@ -65,27 +114,28 @@ pub(in crate::requests::writes) fn admit(
     match keyspace
         .filter(|it| it.is_topic() && 1 < it.partitions() && !mutation::is(Mutation::JudgeHomeOnly))
     {
-        Some(_) => across::begin(writes, kernel, client, write, bounds, violation),
-        None => launch(writes, kernel, Origin::Client(client), write, bounds).violation = violation,
+        Some(_) => across::begin(writes, kernel, client, write, bounds, objection),
+        None => launch(writes, kernel, Origin::Client(client), write, bounds).objection = objection,
     }
     Ok(())
 }
 
-/// Checks the values of a write. A repeated one that does not fit becomes a search for its earlier
-/// attempt, and the result is its violation. Only the cut can check an update.
-fn check_schema(
-    kernel: &Kernel,
-    write: &mut OrderedWrite,
-) -> Result<Option<Box<Violation>>, Refusal> {
-    let keyspace = kernel.keyspaces.get_id(write.log().keyspace);
-    let Some(keyspace) = keyspace.filter(|_| !matches!(write, OrderedWrite::Update(..))) else {
-        return Ok(None);
-    };
-    let violation = keyspace.check_write(write.events(), write.is_repeated())?;
-    if violation.is_some() {
-        write.parts_mut().1[0] = Expected::Never;
+/// Checks a write against the schema and the access of its keyspace. Returns the objection to a
+/// repeated write.
+fn check_in_keyspace(kernel: &Kernel, write: &OrderedWrite) -> Result<Option<Refusal>, Refusal> {
+    let Some(keyspace) = kernel.keyspaces.get_id(write.log().keyspace) else { return Ok(None) };
+    // Only the cut knows the value of an update.
+    let values = if matches!(write, OrderedWrite::Update(..)) { &[] } else { write.events() };
+    kernel.keyspaces.check_write(keyspace, values, write.is_repeated())
+}
+
+/// The write with a condition that never holds, so that only an earlier attempt can satisfy it.
+fn probe_for(mut write: OrderedWrite) -> OrderedWrite {
+    if let OrderedWrite::Records(events, _) = &mut write {
+        return OrderedWrite::Conditional(events.remove(0), Expected::Never);
     }
-    Ok(violation)
+    write.parts_mut().1[0] = Expected::Never;
+    write
 }
 
 /// Starts a write that has no stamp limits from a client. Depending on `origin`, its outcome comes

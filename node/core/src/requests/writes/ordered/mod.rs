@@ -13,7 +13,9 @@ mod ticks;
 mod waiters;
 
 use starling_clock::{NodeId, Stamp};
-use starling_storage::{Lock, LogId, OrderedWrite, Phase, StampedWrite, TransactionWrite};
+use starling_storage::{
+    Expected, Lock, LogId, OrderedWrite, Phase, StampedWrite, TransactionWrite,
+};
 use starling_wire::codec::WireStamp;
 use starling_wire::{FirstAnswer, REQUEST_ID_REUSED, Response, Variation};
 
@@ -32,7 +34,7 @@ use crate::runtime::kernel::Kernel;
 use crate::runtime::operations::{Next, RequestPurpose};
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
 use crate::topology::format::Features;
-pub(super) use admission::{admit, handle};
+pub(super) use admission::{admit, handle, handle_plain};
 pub(crate) use admission::{serve, submit};
 pub(super) use forwarded::Forwarded;
 pub(crate) use machine::{Bounds, LOST};
@@ -54,6 +56,8 @@ pub(crate) enum Origin {
     },
     /// A transaction, whose subsystem has given the write this number.
     Transaction(u64),
+    /// A seal, which waits for the locks up to this fence.
+    Seal(Stamp),
 }
 
 /// A piece of a producer's batch.
@@ -81,8 +85,8 @@ pub(crate) struct OrderedWork {
     pub(super) newest: Option<Stamp>,
     /// Set if this is only a probe: the write that goes on unless the probe finds an earlier attempt.
     pub(super) probes_for: Option<Box<across::Waiting>>,
-    /// Set if the write does not fit the schema, and so only looks for its earlier attempt.
-    pub(super) violation: Option<Box<starling_wire::Violation>>,
+    /// Set if the write only looks for its earlier attempt: the refusal if there is none.
+    pub(super) objection: Option<Refusal>,
 }
 
 pub(crate) fn launch<'a>(
@@ -95,7 +99,7 @@ pub(crate) fn launch<'a>(
     writes.bytes += write.size();
     let is_own = !matches!(origin, Origin::Peer { .. });
     let machine = Coordinator::new(kernel.now.mono, write, bounds, is_own);
-    let work = OrderedWork { machine, origin, newest: None, probes_for: None, violation: None };
+    let work = OrderedWork { machine, origin, newest: None, probes_for: None, objection: None };
     let operation = writes.ordered.launch(work);
     writes.ordered.tell(operation).expect("it was just launched")
 }
@@ -176,6 +180,24 @@ fn is_of_other_format(kernel: &Kernel, write: &TransactionWrite) -> bool {
     has_steps && write.holder.is_some() != kernel.features().has_lock_holders()
 }
 
+/// Whether the write could add an event to a log that a seal has closed.
+fn is_barred(kernel: &Kernel, write: &OrderedWrite) -> bool {
+    let keyspace = kernel.keyspaces.get_id(write.log().keyspace);
+    if keyspace.is_none_or(|keyspace| keyspace.accepts_ordered_writes()) {
+        return false;
+    }
+    let Some(transaction) = write.transaction() else {
+        return write.parts().1.first() != Some(&Expected::Never);
+    };
+    let makes_events = match &transaction.phase {
+        Phase::Apply(steps) => steps.iter().any(|step| !step.operation.events().is_empty()),
+        Phase::Lock(..) => true,
+        // The seal waits for the locks that are held, so these must go through.
+        Phase::Finish { .. } | Phase::Release(_) | Phase::Recall(..) | Phase::Settle(..) => false,
+    };
+    makes_events && transaction.steps().iter().all(|step| step.expected != Expected::Never)
+}
+
 /// Whether the write frees its keys.
 fn ends_locks(write: &TransactionWrite) -> bool {
     matches!(write.phase, Phase::Finish { .. } | Phase::Release(_))
@@ -219,6 +241,8 @@ fn drive(
             .is_some_and(|it| is_of_other_format(context.kernel, it))
         {
             machine.give_up(Refusal::NotAsked);
+        } else if is_barred(context.kernel, &machine.write) {
+            machine.give_up(Refusal::Sealing);
         } else if writes.waiters.is_behind_others(context.id, &machine.write) {
             machine.handle_locked(now);
         } else if let Err(refusal) = queue(cuts, context, machine, stamps) {
@@ -273,7 +297,7 @@ fn view(kernel: &Kernel, log: LogId) -> View {
         homes,
         proposers,
         // Revisions can be counted only where all events pass through cuts.
-        has_revisions: keyspace.is_some_and(|keyspace| keyspace.settings.conditional_only)
+        has_revisions: keyspace.is_some_and(|keyspace| keyspace.settings.is_ordered())
             && kernel.features().has_appends(),
     }
 }
@@ -362,6 +386,7 @@ impl OrderedWork {
                 kernel.served(node);
             }
             Origin::Transaction(number) => writes.transacted.push_back((number, result)),
+            Origin::Seal(fence) => writes.settled.push((write.log(), fence, result.is_ok())),
             Origin::Expiries => {
                 let is_written = matches!(result, Ok(Settled::Written { .. }));
                 writes.expired.push_back((write.log(), is_written));
@@ -416,8 +441,8 @@ impl OrderedWork {
                 Ok(FirstAnswer::Written { stamp, superseded: false, acks, late: false }
                     .with(variation))
             }
-            (Settled::Conflict(_), _) if let Some(violation) = &self.violation => {
-                Err(Refusal::Unfit(violation.clone()))
+            (Settled::Conflict(_), _) if let Some(objection) = &self.objection => {
+                Err(objection.clone())
             }
             (Settled::Conflict(newest), _) => {
                 Ok(Response::Conflict { newest: newest.max(self.newest).map(WireStamp) })

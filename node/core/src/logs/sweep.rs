@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use starling_clock::{NodeId, Stamp};
+use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_mutation::{self as mutation, Mutation};
 use starling_storage::{LogAnswer, LogId, LogReport, LogRequest};
 
@@ -22,7 +22,7 @@ const ANSWER_TIMEOUT_MS: u64 = 1000;
 
 /// What each log is to reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Goal {
+pub(crate) enum Goal {
     /// As many cuts as any home replica had when the sweep began.
     Follow,
     /// A cut that ends at or after this fence, and nothing pending up to it.
@@ -47,15 +47,21 @@ struct Open {
 
 /// A set of logs that are polled until each has reached a goal.
 #[derive(Debug)]
-pub(super) struct Sweep {
-    pub(super) number: u32,
-    pub(super) goal: Goal,
-    pub(super) began: Instant,
+pub(crate) struct Sweep {
+    /// Tells its answers from those to other sweeps.
+    pub(crate) requester: Requester,
+    pub(crate) goal: Goal,
+    pub(crate) began: Instant,
     open: BTreeMap<LogId, Open>,
 }
 
 impl Sweep {
-    pub(super) fn new(kernel: &Kernel, number: u32, goal: Goal, logs: BTreeSet<LogId>) -> Self {
+    pub(crate) fn new(
+        kernel: &Kernel,
+        requester: Requester,
+        goal: Goal,
+        logs: BTreeSet<LogId>,
+    ) -> Self {
         let open = |log| {
             let homes = kernel
                 .homes_of(log)
@@ -64,20 +70,20 @@ impl Sweep {
             let unheard = homes.iter().filter(|&node| node != kernel.node()).collect();
             (log, Open { unheard, ..Open::default() })
         };
-        Self { number, goal, began: kernel.now.mono, open: logs.into_iter().map(open).collect() }
+        Self { requester, goal, began: kernel.now.mono, open: logs.into_iter().map(open).collect() }
     }
 
     /// How many logs have not reached the goal.
-    pub(super) fn left(&self) -> usize {
+    pub(crate) fn left(&self) -> usize {
         self.open.len()
     }
 
-    pub(super) fn is_open(&self, log: LogId) -> bool {
+    pub(crate) fn is_open(&self, log: LogId) -> bool {
         self.open.contains_key(&log)
     }
 
     /// The logs that have not reached the goal, each with the reason as a clause.
-    pub(super) fn reasons(&self) -> impl Iterator<Item = (LogId, String)> {
+    pub(crate) fn reasons(&self) -> impl Iterator<Item = (LogId, String)> {
         let reason = |open: &Open| match (open.unheard.first(), self.goal, open.mark) {
             (Some(node), ..) => format!("node {node} does not say where its log ends"),
             _ if open.is_lacking => "the log lacks records that no replica has sent yet".to_owned(),
@@ -90,8 +96,8 @@ impl Sweep {
     }
 
     /// Asks about each log that is left.
-    pub(super) fn ask(&mut self, kernel: &Kernel, link: &mut LogLink) {
-        let (now, requester) = (kernel.now.mono, Requester::Sweep(self.number));
+    pub(crate) fn ask(&mut self, kernel: &Kernel, link: &mut LogLink) {
+        let (now, requester) = (kernel.now.mono, self.requester);
         for (&log, open) in &mut self.open {
             if (open.asked > 0 && now < open.until) || kernel.transition.learning().contains(&log) {
                 continue;
@@ -109,7 +115,7 @@ impl Sweep {
         }
     }
 
-    pub(super) fn handle_answer(&mut self, kernel: &Kernel, cuts: &mut Cuts, answered: Answered) {
+    pub(crate) fn handle_answer(&mut self, kernel: &Kernel, cuts: &mut Cuts, answered: Answered) {
         let Answered { from, request, answer, .. } = answered;
         let Some((log, open)) = request.log().and_then(|log| Some((log, self.open.get_mut(&log)?)))
         else {
@@ -139,6 +145,17 @@ impl Sweep {
             _ => {}
         }
     }
+}
+
+/// A stamp above all that this node has given, taken or closed.
+pub(crate) fn fence(kernel: &Kernel) -> Stamp {
+    let now = HybridTime::new(kernel.time.known_ms(kernel.now).min(HybridTime::PHYSICAL_MS_MAX), 0);
+    let time = if mutation::is(Mutation::FenceBelowClosed) {
+        HybridTime::ZERO
+    } else {
+        kernel.time.clock.last().max(now)
+    };
+    Stamp::new(time, NodeId(u64::MAX))
 }
 
 /// Passing the fence takes a cut, which settles any that the old side alone has accepted, and covers
