@@ -2,7 +2,9 @@
 
 mod bucket;
 mod completeness;
+mod growth;
 mod schemas;
+mod standbys;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,7 +25,7 @@ use crate::harness::{in_time, signal, until};
 use crate::http::metrics;
 use crate::http_data::ask;
 
-fn cluster_of(nodes: u64) -> Cluster {
+pub(crate) fn cluster_of(nodes: u64) -> Cluster {
     let mut cluster = Cluster::start(&[]);
     (2..=nodes).for_each(|id| cluster.join(id));
     if 1 < nodes {
@@ -39,7 +41,7 @@ fn json(cluster: &Cluster, arguments: &str) -> Value {
 }
 
 /// The events of a keyspace by partition and offset, and where its logs end.
-async fn log(
+pub(crate) async fn log(
     client: &Client,
     name: &str,
     from: Start,

@@ -25,7 +25,7 @@ const RECENT_MAX: usize = if cfg!(test) { 16 } else { 1024 };
 const STALE_TIMERS_MAX: usize = 32;
 
 /// Bits of an operation's id that count the operations of its table. Those above name the table.
-const COUNT_BITS: u32 = 43;
+const COUNT_BITS: u32 = 42;
 
 /// Gives each table of a node its own range of ids, by which answers are routed.
 #[derive(Debug)]
@@ -38,8 +38,8 @@ impl OperationIds {
     /// Ids begin at a number that the `seed` of this run picks, so that an answer to an earlier run
     /// matches nothing.
     pub(crate) fn new(seed: u64) -> Self {
-        // In the lower half of each range, so that counting never leaves it.
-        Self { tables: 0, offset: seed >> (u64::BITS - COUNT_BITS + 1) }
+        // In the lowest eighth of each range, so that counting never leaves it.
+        Self { tables: 0, offset: seed >> (u64::BITS - COUNT_BITS + 3) }
     }
 
     /// The first id of another table.

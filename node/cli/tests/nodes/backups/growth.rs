@@ -1,0 +1,191 @@
+//! Keyspaces grow to more partitions, and their readers go on.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use starling_client::{Change, ChangesEvent, QueueSetting, Start};
+
+use super::{cluster_of, json, log, put};
+use crate::harness::cluster::fails;
+use crate::harness::{in_time, until};
+use crate::queues::{errors, key_of, next, take};
+use crate::writers::Writers;
+
+/// The offsets of each key's events, with their versions.
+fn by_key(events: &BTreeMap<(u32, u64), Change>) -> BTreeMap<(&[u8], u64), impl PartialEq> {
+    events.values().map(|it| ((&it.key[..], it.offset), &it.version)).collect()
+}
+
+#[tokio::test]
+async fn a_busy_keyspace_grows_twice_and_every_event_keeps_its_offset() {
+    let cluster = cluster_of(3);
+    cluster.succeeds("keyspace create orders -p 2");
+    let client = cluster.client().await;
+    let orders = client.keyspace("orders");
+    put(&client, 0..200, 100).await;
+    orders.put("indexed", r#"{"n":1}"#).await.unwrap();
+    orders.index("by-n").create("n").await.unwrap();
+    let append = "append -k orders stream one two --repeat 00000000000000ab-1";
+    let appended = cluster.succeeds(append);
+    cluster.succeeds("groups reset billing -k orders --to latest");
+    let (before, cursor) = log(&client, "orders", Start::Earliest).await;
+    let mut stream = orders.changes().from(cursor.clone()).await.unwrap();
+
+    let writers = Writers::start(&cluster, "orders").await;
+    for partitions in [8, 16] {
+        let grown = json(&cluster, &format!("keyspace grow orders --partitions {partitions}"));
+        assert_eq!(grown["partitions"], partitions);
+        writers.make_progress().await;
+    }
+    let acknowledged = writers.stop().await;
+    assert!(!cluster.dir.path().join("starling-grow-orders").exists());
+    assert_eq!(cluster.succeeds("keyspace list --dropped").matches("orders").count(), 0);
+
+    let (after, ends) = log(&client, "orders", Start::Earliest).await;
+    let (old, all) = (by_key(&before), by_key(&after));
+    assert!(ends.offsets.len() == 16 && old.iter().all(|(at, it)| all.get(at) == Some(it)));
+    assert_eq!(after.len(), before.len() + acknowledged.count());
+    acknowledged.assert_are(after.values());
+    let since = log(&client, "orders", cursor.into()).await.0;
+    assert_eq!(since.len(), acknowledged.count());
+
+    let mut member = orders.group("billing").join().await.unwrap();
+    let (mut streamed, mut grouped) = (Vec::new(), Vec::new());
+    for _ in 0..acknowledged.count() {
+        match (in_time(stream.next()).await.unwrap(), in_time(member.next()).await.unwrap()) {
+            (Some(ChangesEvent::Change(first)), ChangesEvent::Change(second)) => {
+                streamed.push(first);
+                grouped.push(second);
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+    acknowledged.assert_are(&streamed);
+    acknowledged.assert_are(&grouped);
+    assert_eq!(in_time(orders.index("by-n").query().collect()).await.unwrap().len(), 1);
+    assert_eq!(cluster.succeeds(append).lines().count(), appended.lines().count());
+    assert_eq!(cluster.succeeds("history -k orders stream").lines().count(), 2);
+}
+
+#[tokio::test]
+async fn a_queue_keeps_its_finished_failed_postponed_due_and_dead_jobs() {
+    let cluster = cluster_of(1);
+    cluster.succeeds("keyspace create orders -p 1");
+    let client = cluster.client().await;
+    let orders = client.keyspace("orders");
+    let queue = orders.queue("mail");
+    queue.create(&[QueueSetting::Attempts(3)]).await.unwrap();
+    put(&client, 0..40, 10).await;
+    orders.put("due", "").due_in(Duration::from_hours(1)).await.unwrap();
+    let jobs = take(&queue, 20).await;
+    let dry = cluster.succeeds("keyspace grow orders -p 4 --dry-run");
+    assert!(dry.contains("queue mail for the last step; they run 20 jobs"), "{dry}");
+    fails(&cluster.run("keyspace grow orders -p 4"), 2, "the workers of queue mail");
+    orders.put("meanwhile", "").await.unwrap();
+    jobs[1].give_up("no address").await.unwrap();
+    jobs[3].retry("busy", Some(Duration::from_hours(1))).await.unwrap();
+    jobs[5].postpone(Duration::from_hours(1)).await.unwrap();
+    for job in jobs.iter().enumerate().filter(|(at, _)| ![1, 3, 5].contains(at)) {
+        job.1.acknowledge().await.unwrap();
+    }
+    until(async || errors(&queue).await == ["no address"]).await;
+    let backlog = queue.describe().await.unwrap().backlog();
+
+    cluster.succeeds("keyspace grow orders -p 4");
+    let info = queue.describe().await.unwrap();
+    assert_eq!((info.partitions.len(), info.backlog()), (4, backlog), "{info:?}");
+    assert_eq!(errors(&queue).await, ["no address"]);
+    let rest = take(&queue, 21).await;
+    queue.acknowledge(&rest).await.unwrap();
+    let keys: BTreeSet<_> = jobs.iter().chain(&rest).map(key_of).collect();
+    assert!(keys.len() == 41 && queue.receive().await.unwrap().is_empty());
+
+    let listed =
+        |stage| cluster.succeeds(&format!("--json queue jobs list -k orders mail --stage {stage}"));
+    let waiting: Vec<serde_json::Value> =
+        listed("waiting").lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    assert_eq!((waiting.len(), listed("due").lines().count()), (2, 1), "{waiting:?}");
+    let place = |job: &serde_json::Value| {
+        (job["partition"].as_u64().unwrap().try_into().unwrap(), job["offset"].as_u64().unwrap())
+    };
+    queue.run_now(&waiting.iter().map(place).collect::<Vec<_>>()).await.unwrap();
+    let again: BTreeSet<_> =
+        take(&queue, 2).await.iter().map(|it| (key_of(it), it.attempt())).collect();
+    assert_eq!(again, [(key_of(&jobs[3]), 2), (key_of(&jobs[5]), 1)].into());
+    cluster.succeeds("queue dead retry -k orders mail --all");
+    assert_eq!(key_of(&next(&queue).await), key_of(&jobs[1]));
+}
+
+#[tokio::test]
+async fn transactions_stay_whole_while_their_keyspace_grows() {
+    let cluster = cluster_of(1);
+    cluster.succeeds("keyspace create orders --ordered --compact --key-separator / -p 2");
+    cluster.succeeds("keyspace create stock --ordered -p 1");
+    let client = cluster.client().await;
+    let (orders, stock) = (client.keyspace("orders"), client.keyspace("stock"));
+    let sale = |number: u64| {
+        let puts = ["left", "right"].map(|side| orders.put(format!("{side}{number}/a"), ""));
+        client.transaction().steps(puts).step(stock.update("sold").add("n", 1))
+    };
+    let mut command = cluster.command("keyspace grow orders -p 8");
+    let growth = tokio::task::spawn_blocking(move || command.output().unwrap());
+    let mut sales = 0;
+    while !growth.is_finished() {
+        for done in
+            futures_util::future::join_all((sales..sales + 4).map(|it| sale(it).into_future()))
+                .await
+        {
+            done.unwrap();
+        }
+        sales += 4;
+    }
+    let output = growth.await.unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(stock.get("sold").await.unwrap().unwrap().payload, format!(r#"{{"n":{sales}}}"#));
+    assert_eq!(log(&client, "orders", Start::Earliest).await.0.len() as u64, 2 * sales);
+    assert_eq!(cluster.succeeds("scan -k orders --prefix left0/").lines().count(), 1);
+}
+
+#[tokio::test]
+async fn an_impossible_growth_changes_nothing() {
+    let cluster = cluster_of(1);
+    for command in ["keyspace create orders -p 4", "keyspace create clicks --topic -p 2"] {
+        cluster.succeeds(command);
+    }
+    cluster.succeeds("put -k orders key value");
+    cluster.succeeds("backup create backups");
+    for (arguments, code, cause) in [
+        ("orders -p 12", 2, "can grow to 8, 16"),
+        ("orders -p 2", 2, "can grow to 8, 16"),
+        ("orders -p 128", 2, "only 64 partitions"),
+        ("orders -p 8 --via backups", 2, "other backups"),
+        ("clicks -p 4", 2, "topic"),
+        ("missing -p 4", 10, "no such keyspace"),
+    ] {
+        fails(&cluster.run(&format!("keyspace grow {arguments}")), code, cause);
+    }
+    assert_eq!(cluster.succeeds("keyspace list --dropped").matches("orders").count(), 0);
+    cluster.succeeds("backup restore backups -k orders --as wide --partitions 32");
+    assert_eq!(cluster.succeeds("get -k wide key").trim(), "value");
+}
+
+#[tokio::test]
+async fn the_default_keyspace_grows_and_a_killed_growth_is_repeated() {
+    let cluster = cluster_of(1);
+    let client = cluster.client().await;
+    let default = client.keyspace("default");
+    for key in 0..100 {
+        default.put(key.to_string(), "value").await.unwrap();
+    }
+    for wait_ms in [50, 100, 200, 300, 400, 600] {
+        let mut growth = std::process::Command::new(env!("CARGO_BIN_EXE_starling"));
+        growth.args(["keyspace", "grow", "default", "-p", "32", "--tls", "1/tls", "--connect"]);
+        growth.arg(cluster.seed()).current_dir(cluster.dir.path());
+        let _killed_when_dropped = crate::harness::Process::spawn(&mut growth).unwrap();
+        tokio::time::sleep(Duration::from_millis(wait_ms)).await;
+    }
+    cluster.succeeds("keyspace grow default -p 32");
+    default.put("new", "value").await.unwrap();
+    let (events, ends) = log(&client, "default", Start::Earliest).await;
+    assert_eq!((events.len(), ends.offsets.len()), (101, 32));
+}
