@@ -411,7 +411,7 @@ mutations! {
         "a read of a past time goes by the stamps of events, not by that of their decision";
     PastIgnoresLocks: "transactions", "transactions",
         "a read of a past time does not wait for locks";
-    SealByMajority: "seals", "seal_beside_absent_member",
+    SealByMajority: "seals", "seal_amid_faults",
         "a seal goes on once a majority of the members has confirmed a duty";
     SealWithWriteInFlight: "seals", "seal_amid_slow_write",
         "a member confirms a seal while it still coordinates a plain write";

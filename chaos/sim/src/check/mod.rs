@@ -45,6 +45,7 @@ mod reads;
 mod resurrection;
 mod retention;
 mod ring;
+mod seals;
 pub mod serializable;
 mod session;
 mod sink;
@@ -130,6 +131,8 @@ pub enum Guarantee {
     Transactions,
     /// G30: a value is a job at its due time, unless its key was written again.
     Due,
+    /// G32: a seal leaves no earlier write outside the logs.
+    Seal,
     /// G1: all home replicas have everything in the end.
     Convergence,
     /// G13: memory is bounded.
@@ -168,6 +171,7 @@ impl Guarantee {
             Self::Queues => "G28 Queues",
             Self::Transactions => "G29 Transactions",
             Self::Due => "G30 Due values",
+            Self::Seal => "G32 Seal",
             Self::Convergence => "G1 Ack (convergence)",
             Self::Memory => "G13 Bad input (bounded memory)",
         }
@@ -207,7 +211,7 @@ impl fmt::Display for Violation {
 pub type Checker = fn(&Facts<'_>) -> Vec<Violation>;
 
 /// All checkers; those whose findings explain the others come first.
-pub const CHECKERS: [(&str, Checker); 34] = [
+pub const CHECKERS: [(&str, Checker); 35] = [
     ("survival", survival::check),
     ("bounds", bounds::check),
     ("membership", membership::check),
@@ -239,6 +243,7 @@ pub const CHECKERS: [(&str, Checker); 34] = [
     ("due", due::check),
     ("queues", queues::check),
     ("transactions", transactions::check),
+    ("seals", seals::check),
     ("progress", progress::check),
     ("ring protocol", protocol::check),
     ("convergence", convergence::check),

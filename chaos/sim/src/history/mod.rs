@@ -28,6 +28,7 @@ mod queues;
 mod replica;
 mod retention;
 mod ring;
+mod seals;
 mod sinks;
 mod topics;
 
@@ -56,6 +57,7 @@ pub use queues::{
 pub use replica::Replica;
 pub use retention::{Inspected, Inspection};
 pub use ring::{Install, RingFacts, Sides};
+pub use seals::Sealed;
 pub use sinks::Sink;
 pub use topics::{
     Attempt, Deletion, Ending, KeyRead, LogEntry, Outcome, SentRecord, Stretch, TopicHistory,
@@ -117,6 +119,8 @@ pub struct History {
     pub lists: Lists,
     /// Queries of secondary indexes, and the writes that they find. They are not among the operations.
     pub indexing: Indexing,
+    /// The keyspace that was sealed, if there is one. Trials only.
+    pub sealed: Option<Sealed>,
     /// How long clients waited while a majority was sound. Trials only.
     pub waits: Vec<Wait>,
     /// Acknowledged changes of keyspaces, at most one each: when it was first asked for, and all

@@ -19,6 +19,7 @@ mod progress;
 mod queues;
 mod retention;
 mod scripts;
+mod seals;
 mod storms;
 mod topics;
 mod transactions;
@@ -158,6 +159,13 @@ pub const TRIALS: &[Trial] = trials![
     erasing::copy_after_purge,
     erasing::erasures_amid_faults,
     erasing::erased_beside_stalled_disk,
+    seals::seal_amid_faults,
+    seals::seal_amid_slow_write,
+    seals::seal_beside_hint,
+    seals::plain_write_after_seal,
+    seals::ordered_write_after_seal,
+    seals::seal_amid_transaction,
+    seals::seal_with_pending_event,
     progress::silent_node,
     progress::stalled_disk,
     progress::purged_index_moves,
