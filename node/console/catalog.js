@@ -6,6 +6,7 @@ import { get, pathOf } from "./api.js";
 /** The settings that make each kind. A later one is a special case of those before it. @type {Record<string, Partial<Settings>>} */
 export const KINDS = {
   "Ordinary keyspace": {},
+  "Ordered keyspace": { ordered: true },
   "Conditional-only keyspace": { conditional_only: true },
   Topic: { topic: true },
   "Topic without a key index": { topic: true, key_index: false },

@@ -9,7 +9,8 @@
  * @typedef {{name: string, replication: number, partitions: number, write_level: string, read_level: string,
  *   durability: string, history_versions_max: number | null, history_age_ms_max: number | null,
  *   conditional_only: boolean, log_age_ms: number | "forever" | null, log_bytes: number | null, ttl_ms?: number,
- *   key_separator?: string, topic?: boolean, key_index?: boolean, compacted?: boolean}} Settings
+ *   key_separator?: string, topic?: boolean, key_index?: boolean, compacted?: boolean,
+ *   ordered?: boolean, read_only?: boolean}} Settings
  * @typedef {{name: string, stage: string, dropped: string | null, protected: boolean, backup_age_ms: number | null, rights: string[]}} Entry
  * @typedef {{keyspaces: Entry[], may_create: boolean}} Catalog
  * @typedef {{name: string, path: string, settings: Settings, hasKeys: boolean, isProtected: boolean, mayWrite: boolean, isAdmin: boolean}} Keyspace

@@ -17,7 +17,9 @@ export interface Settings {
   writeLevel?: string;
   readLevel?: string;
   durability?: "sync" | "interval";
+  ordered?: boolean;
   conditionalOnly?: boolean;
+  readOnly?: boolean;
   historyVersionsMax?: number | null;
   historyAgeMsMax?: number | null;
   logAgeMs?: number | "forever" | null;
@@ -54,7 +56,7 @@ export class Client {
   }
 
   /**
-   * Runs up to 100 steps on keys of conditional-only keyspaces, and returns their results in order. All of them happen,
+   * Runs up to 100 steps on keys of ordered keyspaces, and returns their results in order. All of them happen,
    * or none: `Conflict` and `Rejected` name the `step` that has refused.
    */
   async transaction<const T extends readonly Step[]>(steps: T, options: WriteOptions = {}): Promise<Transacted<T>> {

@@ -43,7 +43,7 @@ export interface Part {
   ifAbsent?: boolean;
   /** Requires that the key's newest event has this stamp. */
   ifVersion?: string;
-  /** Requires that the key's newest event has this revision. Only conditional-only keyspaces count revisions. */
+  /** Requires that the key's newest event has this revision. Only ordered keyspaces count revisions. */
   ifRevision?: number;
 }
 

@@ -128,7 +128,7 @@ export interface HistoryOptions extends PageOptions {
   since?: When;
   /** Only events up to and including this point. */
   until?: When;
-  /** Only events from this revision on. Only conditional-only keyspaces count revisions. */
+  /** Only events from this revision on. Only ordered keyspaces count revisions. */
   fromRevision?: number;
   level?: Level;
 }

@@ -37,7 +37,7 @@ export class Row {
   /** Identifies the event. Pass it as `ifVersion` to write only if the key has not changed since. */
   readonly stamp: string;
   readonly action: "put" | "delete";
-  /** The number of the event among its key's events, from 0. Only conditional-only keyspaces count revisions. */
+  /** The number of the event among its key's events, from 0. Only ordered keyspaces count revisions. */
   readonly revision?: number;
   readonly #fields: Fields;
 

@@ -29,7 +29,7 @@ function settings(it) {
     "Read level": it.read_level,
     Durability: it.durability,
     "Key separator": it.key_separator ?? "none",
-    "Conditional only": it.conditional_only ? "yes" : "no",
+    "Read-only": it.read_only ? "yes" : "no",
     "Versions kept": String(it.history_versions_max ?? "all"),
     "History kept": it.history_age_ms_max === null ? "forever" : duration(it.history_age_ms_max),
     "Time to live": it.ttl_ms === undefined ? "forever" : duration(it.ttl_ms),

@@ -52,7 +52,7 @@ class Search {
   async run(at) {
     /** @type {{keyspaces: Settings[]}} */
     const { keyspaces } = await get("keyspaces");
-    const names = keyspaces.filter((it) => it.conditional_only && !it.name.startsWith("_")).map((it) => it.name);
+    const names = keyspaces.filter((it) => (it.ordered || it.conditional_only) && !it.name.startsWith("_")).map((it) => it.name);
     const aroundMs = /^\d+\.\d+@\d+$/.test(at) ? parseInt(at) : undefined;
     /** @type {[from: string, untilMs: number][]} */
     const spans = aroundMs ? MARGINS_MS.map((ms) => [new Date(aroundMs - ms).toISOString(), aroundMs + ms]) : [[at, Infinity]];

@@ -310,7 +310,7 @@ test("individual jobs are run and given up, and dead letters are grouped, filter
 
 test("the id of a transaction leads to its events in all keyspaces", async () => {
   const keyspaces = ["debits", "credits"];
-  for (const keyspace of keyspaces) await api("PUT", `keyspaces/${keyspace}`, '{"conditional_only":true,"partitions":2}');
+  for (const keyspace of keyspaces) await api("PUT", `keyspaces/${keyspace}`, '{"ordered":true,"partitions":2}');
   const transfer = (/** @type {string} */ key) => api("POST", "transaction", JSON.stringify({ steps: keyspaces.map((keyspace) => ({ action: "put", keyspace, key, payload: HOSTILE })) }));
   const { request: id } = JSON.parse(await transfer("one"));
   await transfer("other");

@@ -137,6 +137,18 @@ tests:
             exp_annotations: { summary: "The last backup of the keyspace is over 26 hours old: see docs/backup.md." }
   - interval: 1m
     input_series:
+      - { series: 'starling_standby_age_seconds{job="starling", instance="a", keyspace="bad"}', values: 290+60x20 }
+      - { series: 'starling_standby_age_seconds{job="starling", instance="b", keyspace="bad"}', values: 290+60x20 }
+      - { series: 'starling_standby_age_seconds{job="starling", instance="a", keyspace="good"}', values: 8+0x20 }
+    alert_rule_test:
+      - { alertname: StarlingStandbyBehind, eval_time: 5m, exp_alerts: [] }
+      - alertname: StarlingStandbyBehind
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { job: starling, keyspace: bad, severity: warning }
+            exp_annotations: { summary: "A failover would lose over five minutes of the keyspace's writes: see docs/standby.md." }
+  - interval: 1m
+    input_series:
       - { series: 'starling_log_delay_seconds{job="starling", instance="bad"}', values: 61+60x20 }
       - { series: 'starling_log_delay_seconds{job="starling", instance="good"}', values: 30+0x20 }
     alert_rule_test:

@@ -59,6 +59,11 @@ groups:
         expr: min without (instance) (starling_backup_age_seconds) > 26 * 3600
         labels: { severity: warning }
         annotations: { summary: "The last backup of the keyspace is over 26 hours old: see docs/backup.md." }
+      - alert: StarlingStandbyBehind
+        expr: min without (instance) (starling_standby_age_seconds) > 300
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "A failover would lose over five minutes of the keyspace's writes: see docs/standby.md." }
       - alert: StarlingLogStandsStill
         expr: starling_log_delay_seconds > 60
         for: 2m

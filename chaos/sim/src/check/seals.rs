@@ -7,7 +7,8 @@ use super::{Facts, Guarantee, Violation};
 use crate::history::Sealed;
 
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
-    let Some(sealed) = facts.history.sealed.as_ref().filter(|_| facts.judges("a seal", None)) else {
+    let Some(sealed) = facts.history.sealed.as_ref().filter(|_| facts.judges("a seal", None))
+    else {
         return Vec::new();
     };
     let missing = missing(sealed).map(|key| (key, "was acknowledged, but a log lacked it"));
@@ -72,7 +73,10 @@ mod tests {
             assert!(!passes(is_read_only, &|it| _ = it.acknowledged.insert("c".into(), 6)));
             assert!(!passes(is_read_only, &|it| it.stored.extend([event("b", 6)])));
             assert!(!passes(is_read_only, &|it| it.stored.extend([event("c", 4)])));
-            assert_eq!(passes(is_read_only, &|it| it.stored.extend([event("c", 6)])), !is_read_only);
+            assert_eq!(
+                passes(is_read_only, &|it| it.stored.extend([event("c", 6)])),
+                !is_read_only
+            );
         }
     }
 }

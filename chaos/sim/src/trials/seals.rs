@@ -167,7 +167,10 @@ impl Rig {
             let stored = self.writes_among(self.script.replica(id).events.iter());
             self.sealed.stored.extend(stored);
         }
-        History { sealed: Some(self.sealed), ..super::progress::history_of(&self.script, Vec::new()) }
+        History {
+            sealed: Some(self.sealed),
+            ..super::progress::history_of(&self.script, Vec::new())
+        }
     }
 }
 

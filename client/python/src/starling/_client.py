@@ -84,7 +84,7 @@ class AsyncClient:
         return AsyncKeyspace(self._cluster, name)
 
     def transaction(self, *, request_id: str | None = None, timeout: float | None = None) -> AsyncTransaction:
-        """Returns a context manager that collects steps on keys of conditional-only keyspaces.
+        """Returns a context manager that collects steps on keys of ordered keyspaces.
 
         The steps are sent as one request when the block ends, unless it raises an exception. All of them happen, or
         none: `Conflict` and `Rejected` name the `step` that has refused. Transactions with the same `request_id` and

@@ -47,7 +47,7 @@ class Record:
 
     @property
     def revision(self) -> int | None:
-        """The number of the event among its key's events, from 0. Only conditional-only keyspaces count revisions."""
+        """The number of the event among its key's events, from 0. Only ordered keyspaces count revisions."""
         return self._fields.get("revision")
 
     @property
@@ -372,7 +372,9 @@ class Settings(TypedDict, total=False):
     write_level: str
     read_level: str
     durability: Durability
+    ordered: bool
     conditional_only: bool
+    read_only: bool
     history_versions_max: int | None
     history_age_ms_max: int | None
     log_age_ms: int | Literal["forever"] | None
