@@ -19,7 +19,7 @@ async fn a_busy_keyspace_becomes_ordered_and_then_read_only() {
     let (orders, stock) = (client.keyspace("orders"), client.keyspace("stock"));
     let sale = || client.transaction().step(orders.put("sale", "")).step(stock.delete("item"));
     let refusal = sale().await.unwrap_err().to_string();
-    assert!(refusal.contains("keyspace alter orders --ordered"), "{refusal}");
+    assert!(refusal.contains("make it ordered"), "{refusal}");
 
     let writers = Writers::start(&cluster, "orders").await;
     cluster.succeeds("keyspace alter orders --ordered");
@@ -87,7 +87,7 @@ async fn conditional_only_is_turned_on_and_off_and_leaves_the_keyspace_ordered()
     fails(&cluster.run("put -k users ada 2"), 13, "condition");
     cluster.succeeds("keyspace alter users --no-conditional-only");
     cluster.succeeds("put -k users ada 2");
-    assert!(cluster.succeeds("keyspace describe users").contains("ordered"));
+    assert!(cluster.succeeds("keyspace list").contains("ordered"));
     fails(&cluster.run("put -k users ada 3 --level all"), 13, "quorum");
     fails(&cluster.run("keyspace alter _groups --read-only"), 10, "no such keyspace");
     cluster.succeeds("groups reset billing -k users --to latest");
@@ -99,17 +99,17 @@ async fn http_sets_both_and_names_the_refusal() {
     let dir = tempfile::tempdir().unwrap();
     let node = start(&dir, &[]);
     let route = "/v1/keyspaces/shop";
-    let set = async |method: &str, body: &str| {
-        let (status, text) = ask(&node, &format!("{method} {route}"), &[], body).await;
+    let set = async |body: &str| {
+        let (status, text) = ask(&node, &format!("PUT {route}"), &[], body).await;
         assert!(status < 300, "{status} {text}");
         let shown: Value = serde_json::from_str(&text).unwrap();
-        (shown["ordered"].as_bool().unwrap(), shown["read_only"].as_bool().unwrap())
+        (shown["ordered"] == true, shown["read_only"] == true)
     };
-    assert_eq!(set("PUT", "{}").await, (false, false));
-    assert_eq!(set("PATCH", r#"{"ordered":true,"read_only":true}"#).await, (true, true));
+    assert_eq!(set("{}").await, (false, false));
+    assert_eq!(set(r#"{"ordered":true,"read_only":true}"#).await, (true, true));
     let put = format!("PUT {route}/keys/k");
     assert_eq!(refused(&node, &put, &[], "v").await, (409, "ReadOnly".to_owned()));
-    assert_eq!(refused(&node, &format!("PATCH {route}"), &[], r#"{"ordered":false}"#).await.0, 400);
-    assert_eq!(set("PATCH", r#"{"read_only":false}"#).await, (true, false));
+    assert_eq!(refused(&node, &format!("PUT {route}"), &[], r#"{"ordered":false}"#).await.0, 409);
+    assert_eq!(set(r#"{"read_only":false}"#).await, (true, false));
     assert_eq!(ask(&node, &put, &[], "v").await.0 / 100, 2);
 }

@@ -207,8 +207,10 @@ impl Agreement {
             (&pending.change, pending.client, &nodes)
             && alteration.may_seal()
         {
-            let (keyspace, deadline) = (*keyspace, pending.deadline);
-            return self.seal_waiters.push(SealWaiter { client, keyspace, deadline });
+            // The client must still be listening when it is told what the seal waits for.
+            let now = kernel.now.mono;
+            let deadline = now.plus_ms(pending.deadline.since_ms(now) / 2);
+            return self.seal_waiters.push(SealWaiter { client, keyspace: *keyspace, deadline });
         }
         changes::answer(kernel, pending, nodes);
     }

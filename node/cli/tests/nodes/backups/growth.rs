@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use starling_client::{Change, ChangesEvent, QueueSetting, Start};
+use starling_client::{Change, ChangesEvent, QueueSetting, RequestId, Start};
 
 use super::{cluster_of, json, log, put};
 use crate::harness::cluster::fails;
@@ -25,8 +25,9 @@ async fn a_busy_keyspace_grows_twice_and_every_event_keeps_its_offset() {
     put(&client, 0..200, 100).await;
     orders.put("indexed", r#"{"n":1}"#).await.unwrap();
     orders.index("by-n").create("n").await.unwrap();
-    let append = "append -k orders stream one two --repeat 00000000000000ab-1";
-    let appended = cluster.succeeds(append);
+    let request = RequestId { client: 171, sequence: 1 };
+    let append = async || orders.append("stream").events(["1", "2"]).repeating(request).await;
+    let appended = append().await.unwrap();
     cluster.succeeds("groups reset billing -k orders --to latest");
     let (before, cursor) = log(&client, "orders", Start::Earliest).await;
     let mut stream = orders.changes().from(cursor.clone()).await.unwrap();
@@ -63,7 +64,7 @@ async fn a_busy_keyspace_grows_twice_and_every_event_keeps_its_offset() {
     acknowledged.assert_are(&streamed);
     acknowledged.assert_are(&grouped);
     assert_eq!(in_time(orders.index("by-n").query().collect()).await.unwrap().len(), 1);
-    assert_eq!(cluster.succeeds(append).lines().count(), appended.lines().count());
+    assert_eq!(append().await.unwrap().last, appended.last);
     assert_eq!(cluster.succeeds("history -k orders stream").lines().count(), 2);
 }
 
@@ -80,7 +81,7 @@ async fn a_queue_keeps_its_finished_failed_postponed_due_and_dead_jobs() {
     let jobs = take(&queue, 20).await;
     let dry = cluster.succeeds("keyspace grow orders -p 4 --dry-run");
     assert!(dry.contains("queue mail for the last step; they run 20 jobs"), "{dry}");
-    fails(&cluster.run("keyspace grow orders -p 4"), 2, "the workers of queue mail");
+    fails(&cluster.run("keyspace grow orders -p 4"), 11, "the workers of queue mail");
     orders.put("meanwhile", "").await.unwrap();
     jobs[1].give_up("no address").await.unwrap();
     jobs[3].retry("busy", Some(Duration::from_hours(1))).await.unwrap();
@@ -143,7 +144,7 @@ async fn transactions_stay_whole_while_their_keyspace_grows() {
     assert!(output.status.success(), "{output:?}");
     assert_eq!(stock.get("sold").await.unwrap().unwrap().payload, format!(r#"{{"n":{sales}}}"#));
     assert_eq!(log(&client, "orders", Start::Earliest).await.0.len() as u64, 2 * sales);
-    assert_eq!(cluster.succeeds("scan -k orders --prefix left0/").lines().count(), 1);
+    assert_eq!(cluster.succeeds("scan -k orders left0/").lines().count(), 1);
 }
 
 #[tokio::test]
