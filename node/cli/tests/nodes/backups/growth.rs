@@ -64,7 +64,7 @@ async fn a_busy_keyspace_grows_twice_and_every_event_keeps_its_offset() {
     acknowledged.assert_are(&streamed);
     acknowledged.assert_are(&grouped);
     assert_eq!(in_time(orders.index("by-n").query().collect()).await.unwrap().len(), 1);
-    assert_eq!(append().await.unwrap().last, appended.last);
+    assert_eq!(append().await.unwrap().stamps, appended.stamps);
     assert_eq!(cluster.succeeds("history -k orders stream").lines().count(), 2);
 }
 
