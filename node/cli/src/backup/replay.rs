@@ -34,9 +34,9 @@ pub(super) const PARTITIONS: usize = 8;
 const PAGE_BYTES: (u64, u64) = (120 << 10, 1 << 20);
 /// How many children of a parent are asked at a time.
 const CHILDREN: usize = 4;
-/// The offsets that a log leaves out if the original may have had further events. No partition takes
-/// that many writes between two backups, and their holes fit into one page.
-const LOST_OFFSETS: u64 = 1 << 30;
+/// The offsets that a log leaves out if the original may have had further events. An archive needs
+/// about a byte for each hundred of them, and their holes fit into one page.
+const LOST_OFFSETS: u64 = 1 << 24;
 
 /// The restore of a keyspace's partitions.
 #[derive(Clone, Copy)]

@@ -29,6 +29,13 @@ const MARK_DISTANCE_MAX: u64 = 256 << 10;
 const COMPRESS_FROM: usize = 512;
 /// Buffered frames are written out at this many bytes, so that one small buffer is enough.
 const WRITE_BYTES: usize = 256 << 10;
+/// The number of records in a frame that is full of emptied offsets.
+const EMPTY_FRAME_OFFSETS: u64 = (FRAME_RECORDS_TARGET / 2) as u64;
+/// The records of such a frame, each after its length. Long holes are written and read in whole frames.
+static EMPTY_FRAME: [[u8; 2]; FRAME_RECORDS_TARGET / 2] =
+    [[1, REMOVED[0]]; FRAME_RECORDS_TARGET / 2];
+/// The most holes in a row that one read passes in whole frames.
+const HOLES_MAX: usize = 32;
 
 /// The description of a segment file that is kept in memory. The event at offset n is record n + 1
 /// of the file.
@@ -152,6 +159,18 @@ impl Stored {
             let at = frames.offset;
             let frame = match frames.next_frame_in() {
                 Ok(Some(frame)) if frame.next() <= from + 1 => continue,
+                Ok(Some(frame))
+                    if frame.records == EMPTY_FRAME.as_flattened()
+                        && frame.next() <= self.offsets.end =>
+                {
+                    let room = (limit - events.len()).min(HOLES_MAX) as u64;
+                    let end_max = empty.start + room * u64::from(SHORT_SPAN_MAX);
+                    empty.end = end_max.min(frame.next() - 1);
+                    if empty.end == end_max {
+                        break;
+                    }
+                    continue;
+                }
                 Ok(Some(frame)) => frame.to_frame(),
                 Err(error) if empty.end == from => return Err(error),
                 Ok(None) | Err(_) => break,
@@ -244,7 +263,7 @@ impl SegmentWriter {
             // A gap occurs only when compaction copies a segment that an earlier release wrote.
             self.fill(logged.offset, &super::record::MISSING);
             if logged.change.event.is_hole() {
-                self.fill(logged.next(), &REMOVED);
+                self.fill_hole(logged.next());
                 continue;
             }
             self.fill(logged.next() - 1, &PART);
@@ -280,6 +299,17 @@ impl SegmentWriter {
 
     fn fill(&mut self, until: u64, record: &[u8]) {
         (self.next()..until).for_each(|_| self.push(record));
+    }
+
+    fn fill_hole(&mut self, until: u64) {
+        while self.next() + EMPTY_FRAME_OFFSETS <= until {
+            self.end_frame();
+            self.records.extend_from_slice(EMPTY_FRAME.as_flattened());
+            self.count = EMPTY_FRAME_OFFSETS;
+            self.stored.offsets.end += EMPTY_FRAME_OFFSETS;
+            self.end_frame();
+        }
+        self.fill(until, &REMOVED);
     }
 
     fn push(&mut self, record: &[u8]) {
