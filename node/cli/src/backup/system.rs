@@ -10,13 +10,14 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use starling_client::{Client, ClientError, GroupOffset, GroupRefusal, KeyspaceSettings, Stamp};
 use starling_core::groups::records::{self, NO_OFFSET};
-use starling_core::keyspaces::{GROUPS, USERS};
-use starling_core::queues::growth::records_after_growth;
+use starling_core::keyspaces::{GROUPS, KeyspaceSpec, USERS};
+use starling_core::queues::growth::{open_offsets, records_after_growth};
 use starling_core::queues::records::{holds_settings, restored_key};
 use starling_core::transactions::status::StatusKey;
 use starling_event::Action;
 use starling_node::io::time::utc;
 
+use super::batches;
 use super::finish::{Plan, Replaced};
 use super::partition::is_stale_put;
 use super::point::Point;
@@ -164,8 +165,11 @@ pub(super) async fn restore_queues(
     let mut settings = Vec::new();
     let mut state = Vec::new();
     for Plan { point, restore, grown, .. } in keyspaces {
-        let (former, parents) = (point.keyspace.id.0, point.keyspace.partitions);
-        let split = grown.as_ref().map(|it| records_after_growth(values, former, parents, it));
+        let former = point.keyspace.id.0;
+        let split = match grown {
+            Some(grown) => Some(split_queues(values, point, grown).await?),
+            None => None,
+        };
         for (key, value) in split.as_ref().unwrap_or(values) {
             if let Some(key) = restored_key(key, former, restore.id()) {
                 let kind = if holds_settings(&key) { &mut settings } else { &mut state };
@@ -184,6 +188,32 @@ pub(super) async fn restore_queues(
         try_join_all(puts).await?;
     }
     Ok(settings.len() as u64)
+}
+
+/// The records of a keyspace's queues once it has more partitions. Each unfinished job goes with its key.
+async fn split_queues(
+    values: &Values,
+    point: &Point<'_>,
+    grown: &KeyspaceSpec,
+) -> Result<Values, Failure> {
+    let former = point.keyspace.id.0;
+    let mut heirs = BTreeMap::new();
+    for (&parent, contents) in &point.partitions {
+        let open = open_offsets(values, former, parent);
+        for block in &contents.log {
+            let Some((mut offset, end)) = block.first.zip(block.end()) else { continue };
+            if open.range(offset..end).next().is_none() {
+                continue;
+            }
+            for (row, _) in point.series.events(block).await? {
+                if open.contains(&offset) && !batches::is_hole(&row.version) {
+                    heirs.insert((parent, offset), grown.partition_of(&row.key));
+                }
+                offset += batches::span(&row.version);
+            }
+        }
+    }
+    Ok(records_after_growth(values, (former, point.keyspace.partitions), grown, &heirs))
 }
 
 /// Adds the users that the cluster does not have; returns how many.

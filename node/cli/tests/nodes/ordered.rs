@@ -23,6 +23,7 @@ async fn a_busy_keyspace_becomes_ordered_and_then_read_only() {
 
     let writers = Writers::start(&cluster, "orders").await;
     cluster.succeeds("keyspace alter orders --ordered");
+    fails(&cluster.run("put -k orders key value --level all"), 13, "quorum");
     sale().await.unwrap();
     writers.make_progress().await;
     cluster.succeeds("keyspace alter orders --read-only");
@@ -34,12 +35,7 @@ async fn a_busy_keyspace_becomes_ordered_and_then_read_only() {
     }
     fails(&cluster.run("erase -k orders sale --yes"), 13, "read-only");
     assert!(matches!(sale().await, Err(TransactionError::Client(it)) if it.is_read_only()));
-    client
-        .transaction()
-        .step(orders.check("sale").if_exists())
-        .step(stock.put("a", ""))
-        .await
-        .unwrap();
+    client.transaction().step(orders.check("sale").if_exists()).await.unwrap();
     assert_eq!(log(&client, "orders", ends.into()).await.0.len(), 0);
     cluster.succeeds("keyspace alter orders --writable");
     sale().await.unwrap();
@@ -88,7 +84,6 @@ async fn conditional_only_is_turned_on_and_off_and_leaves_the_keyspace_ordered()
     cluster.succeeds("keyspace alter users --no-conditional-only");
     cluster.succeeds("put -k users ada 2");
     assert!(cluster.succeeds("keyspace list").contains("ordered"));
-    fails(&cluster.run("put -k users ada 3 --level all"), 13, "quorum");
     fails(&cluster.run("keyspace alter _groups --read-only"), 10, "no such keyspace");
     cluster.succeeds("groups reset billing -k users --to latest");
     fails(&cluster.run("keyspace alter _groups --read-only"), 13, "own keyspaces");

@@ -19,12 +19,13 @@ pub(crate) struct Writers {
 
 #[derive(Default)]
 struct Shared {
-    written: AtomicUsize,
+    written: [AtomicUsize; 8],
     must_stop: AtomicBool,
 }
 
 impl Shared {
-    async fn write(&self, keyspace: &Keyspace, key: String) -> (String, u64) {
+    async fn write(&self, keyspace: &Keyspace, writer: usize) -> (String, u64) {
+        let key = format!("writer/{writer}");
         let mut count = 0;
         while !self.must_stop.load(Ordering::Relaxed) {
             match keyspace.put(key.clone(), count.to_string()).await {
@@ -32,7 +33,7 @@ impl Shared {
                 Err(error) if error.is_read_only() => break,
                 Err(error) => panic!("{key}: {error}"),
             }
-            self.written.fetch_add(1, Ordering::Relaxed);
+            self.written[writer].fetch_add(1, Ordering::Relaxed);
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         }
         (key, count)
@@ -48,7 +49,7 @@ impl Writers {
         let shared = Arc::clone(&writers.shared);
         let write = async move {
             let keyspace = Client::connect(config).await.unwrap().keyspace(name);
-            let all = (0..8).map(|writer| shared.write(&keyspace, format!("writer/{writer}")));
+            let all = (0..8).map(|writer| shared.write(&keyspace, writer));
             let _ = end.send(Acknowledged(join_all(all).await.into_iter().collect()));
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -57,11 +58,12 @@ impl Writers {
         writers
     }
 
-    /// Waits for some more writes.
+    /// Waits until each writer has begun and finished another write.
     pub(crate) async fn make_progress(&self) {
-        let written = || self.shared.written.load(Ordering::Relaxed);
-        let goal = written() + 40;
-        until(async || goal <= written()).await;
+        for written in &self.shared.written {
+            let goal = written.load(Ordering::Relaxed) + 2;
+            until(async || goal <= written.load(Ordering::Relaxed)).await;
+        }
     }
 
     pub(crate) async fn stop(self) -> Acknowledged {

@@ -100,6 +100,7 @@ async fn a_queue_keeps_its_finished_failed_postponed_due_and_dead_jobs() {
     queue.acknowledge(&rest).await.unwrap();
     let keys: BTreeSet<_> = jobs.iter().chain(&rest).map(key_of).collect();
     assert!(keys.len() == 41 && queue.receive().await.unwrap().is_empty());
+    assert!(queue.describe().await.unwrap().partitions.iter().all(|it| it.lost == 0));
 
     let listed =
         |stage| cluster.succeeds(&format!("--json queue jobs list -k orders mail --stage {stage}"));

@@ -545,7 +545,7 @@ impl State {
     }
 
     /// Marks offsets as finished, and returns how many of them were unfinished before.
-    fn finish(&mut self, offsets: Range<u64>) -> u64 {
+    pub(crate) fn finish(&mut self, offsets: Range<u64>) -> u64 {
         if offsets.is_empty() {
             return 0;
         }
