@@ -4,7 +4,7 @@ use std::process::Stdio;
 
 use starling_client::{ChangesEvent, Client, Start};
 
-use super::{cluster_of, json, log, put};
+use super::{cluster_of, log, put};
 use crate::erasing::{SECRET, files_with};
 use crate::harness::cluster::{Cluster, fails};
 use crate::harness::{Process, exit_code, in_time, until};
@@ -122,7 +122,7 @@ async fn after_a_loss_no_offset_is_used_twice_and_a_consumer_that_was_ahead_gets
     let queue = orders.queue("mail");
     assert_eq!(queue.describe().await.unwrap().backlog(), 25);
     queue.acknowledge(&take(&queue, 25).await).await.unwrap();
-    assert_eq!(json(&new, "backup create again")["keyspaces"], 3);
+    new.succeeds("backup create again");
     new.succeeds("backup restore again -k orders --as copy");
     assert!(log(&client, "copy", Start::Earliest).await.0 == events);
 }

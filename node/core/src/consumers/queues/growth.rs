@@ -21,8 +21,12 @@ pub fn key_prefixes(keyspace: u64) -> [String; 4] {
 /// The offsets of a partition at which some queue of a keyspace has an unfinished job before a finished one.
 pub fn open_offsets(stored: &BTreeMap<Bytes, Bytes>, keyspace: u64, parent: u32) -> BTreeSet<u64> {
     let queues = with_prefix(stored, &records::queues_prefix(Some(keyspace)));
-    let state = |(_, queue)| {
-        State::decode(stored.get(&records::jobs_key(keyspace, QueueRecord::decode(queue)?.id, parent))?)
+    let state = |(_, queue): (&Bytes, &Bytes)| {
+        State::decode(stored.get(&records::jobs_key(
+            keyspace,
+            QueueRecord::decode(queue)?.id,
+            parent,
+        ))?)
     };
     queues.filter_map(state).flat_map(|(state, _)| open_offsets_of(&state)).collect()
 }
@@ -31,7 +35,9 @@ fn open_offsets_of(state: &State) -> BTreeSet<u64> {
     let next = |offset| Some(state.finished.next_absent(offset));
     let absent = std::iter::successors(next(0), |offset| next(offset + 1));
     let between = absent.take_while(|offset| *offset < state.finished.end());
-    between.chain(state.failed.keys().chain(state.dying.keys()).chain(state.leased.keys()).copied()).collect()
+    between
+        .chain(state.failed.keys().chain(state.dying.keys()).chain(state.leased.keys()).copied())
+        .collect()
 }
 
 /// The records of all queues of the keyspace with the id `keyspace`, once it has grown from `parents`
