@@ -45,7 +45,7 @@ async fn a_planned_move_loses_no_write_and_the_way_back_is_another() {
     fails(&new.run("get -k orders first"), 10, "no such keyspace");
     assert!(new.succeeds("keyspace list --dropped").contains("orders  a standby as of"));
     let age = r#"starling_standby_age_seconds{keyspace="orders"}"#;
-    assert!(metrics(&new.nodes[&2]).await.contains_key(age));
+    until(async || metrics(&new.nodes[&2]).await.contains_key(age)).await;
 
     // A new series, a new keyspace and a new setting arrive too.
     old.succeeds(&format!("backup create {there} --full"));
