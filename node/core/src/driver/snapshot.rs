@@ -143,7 +143,7 @@ impl Snapshot {
             && self.is_cut_off == core.health().is_cut_off()
             && self.is_stopping != core.is_serving()
             && self.members.iter().all(is_current)
-            && self.keyspaces.iter().eq(core.keyspaces().iter())
+            && self.keyspaces.stored().eq(core.keyspaces().stored())
     }
 
     /// What the cluster's data format has.
