@@ -10,8 +10,8 @@ class Shop:
     def __init__(self, client: starling.Client, send: Callable[[str, str], None]) -> None:
         self.client = client
         self.send = send
-        self.orders = client.create_keyspace("shop-orders", conditional_only=True)
-        self.reminders = client.create_keyspace("shop-reminders", conditional_only=True)
+        self.orders = client.create_keyspace("shop-orders", ordered=True)
+        self.reminders = client.create_keyspace("shop-reminders", ordered=True)
 
     def place(self, order_id: str, mail: str) -> None:
         with self.client.transaction() as t:

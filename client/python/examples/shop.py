@@ -12,8 +12,8 @@ CUSTOMERS = [("ada", "Oslo"), ("bob", "Oslo"), ("cy", "Rome"), ("di", "Lima")]
 lamps = int(sys.argv[2]) if len(sys.argv) > 2 else 40
 
 client = starling.Client(sys.argv[1], strict_ids=True)
-products = client.create_keyspace("shop-products", conditional_only=True)
-orders = client.create_keyspace("shop-orders", conditional_only=True)
+products = client.create_keyspace("shop-products", ordered=True)
+orders = client.create_keyspace("shop-orders", ordered=True)
 
 
 def sell(number: int, customer: str, city: str) -> None:
