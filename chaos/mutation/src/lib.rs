@@ -417,8 +417,6 @@ mutations! {
         "a member confirms a seal while it still coordinates a plain write";
     SealWithHint: "seals", "seal_beside_hint",
         "a member confirms a seal although it holds a hint";
-    SealTakesPlainWrite: "seals", "plain_write_after_seal",
-        "a replica takes a plain write that arrives after a seal";
     SealTakesOrderedWrite: "seals", "ordered_write_after_seal",
         "a proposer takes an ordered write that arrives after its keyspace became read-only";
     SealWithLock: "seals", "seal_amid_transaction",

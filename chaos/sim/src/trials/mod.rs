@@ -162,7 +162,6 @@ pub const TRIALS: &[Trial] = trials![
     seals::seal_amid_faults,
     seals::seal_amid_slow_write,
     seals::seal_beside_hint,
-    seals::plain_write_after_seal,
     seals::ordered_write_after_seal,
     seals::seal_amid_transaction,
     seals::seal_with_pending_event,

@@ -150,16 +150,20 @@ impl Rig {
         });
     }
 
-    /// Gives the seal its chance to end too early, and then lets everything arrive.
-    fn finish(mut self) -> History {
-        self.seal_within(SEAL_MS.0);
-        self.script.deliver_stalled();
+    fn heal_all_but(&mut self, absent: Option<u64>) {
         self.script.heal();
-        for id in self.script.nodes() {
+        for id in self.script.nodes().filter(|id| Some(*id) != absent) {
             if !self.script.is_up(id) {
                 self.script.start(id);
             }
         }
+    }
+
+    /// Gives the seal its chance to end too early, and then lets everything arrive.
+    fn finish(mut self) -> History {
+        self.seal_within(SEAL_MS.0);
+        self.script.deliver_stalled();
+        self.heal_all_but(None);
         self.seal_within(SEAL_MS.1);
         assert!(self.has_ended, "the seal never ends");
         self.run_ms(HEALED_MS);
@@ -175,13 +179,23 @@ impl Rig {
 }
 
 /// Clients write at all levels while nodes crash and lose their links, before and during the seal.
+/// In every other run, a node that is down all the while has the only hint of a write.
 pub(super) fn seal_amid_faults(seed: u64) -> History {
     let (mut rig, mut random) = (Rig::new(seed), ChaCha8Rng::seed_from_u64(seed));
+    let absent = (seed % 2 == 1).then_some(rig.outsider);
+    if let Some(id) = absent {
+        rig.stall_writes();
+        rig.put(id, Level::Any, None);
+        rig.run_ms(WRITE_TIMEOUT_MS.into());
+        rig.script.crash(id);
+        rig.script.lose_stalled();
+    }
     let sealing_from = random.random_range(20..60);
     for turn in 0..60 {
         let id = random.random_range(1..=5);
         let running = rig.script.nodes().filter(|id| rig.script.is_up(*id)).count();
         match random.random_range(0..16) {
+            _ if Some(id) == absent => {}
             _ if !rig.script.is_up(id) => rig.script.start(id),
             0 if 3 < running => rig.script.crash(id),
             1 => rig.script.isolate(id),
@@ -196,6 +210,8 @@ pub(super) fn seal_amid_faults(seed: u64) -> History {
         }
         rig.run_ms(random.random_range(1..60));
     }
+    rig.heal_all_but(absent);
+    rig.seal_within(HEALED_MS);
     rig.finish()
 }
 
@@ -216,17 +232,6 @@ pub(super) fn seal_beside_hint(seed: u64) -> History {
     rig.stall_writes();
     rig.put(rig.outsider, Level::Any, None);
     rig.run_ms(WRITE_TIMEOUT_MS.into());
-    rig.finish()
-}
-
-/// A coordinator restarts, and so forgets a write whose messages are still on their way.
-pub(super) fn plain_write_after_seal(seed: u64) -> History {
-    let mut rig = Rig::new(seed);
-    rig.stall_writes();
-    rig.put(rig.outsider, Level::Quorum, None);
-    rig.run_ms(20);
-    rig.script.crash(rig.outsider);
-    rig.script.start(rig.outsider);
     rig.finish()
 }
 

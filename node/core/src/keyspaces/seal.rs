@@ -74,7 +74,6 @@ impl Keyspace {
     pub(crate) fn accepts_plain_writes(&self) -> bool {
         self.begins_plain_writes()
             || self.is_quieting()
-            || mutation::is(Mutation::SealTakesPlainWrite)
     }
 
     /// Whether its proposers put new events into cuts.
