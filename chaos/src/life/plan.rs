@@ -49,6 +49,14 @@ pub enum Step {
     Lose,
     /// Drop the shop's keyspaces, and restore an earlier time in their place. Needs `--python`.
     Rewind,
+    /// Let a new cluster follow the backups, make all keyspaces read-only, and move there.
+    Move,
+    /// Let a new cluster follow the backups, lose the old one, and promote the standby.
+    Failover,
+    /// Double the partitions of two keyspaces, of one of the bank's, and of the shop's orders.
+    Grow,
+    /// Make two keyspaces ordered amid their writes.
+    Order,
     /// Back up while the only replica of a keyspace is down.
     Outage,
     /// Kill a node amid writes.

@@ -122,7 +122,7 @@ impl Life<'_> {
     /// Takes a step while the bank and the shop trade.
     async fn take_beside(&mut self, step: Step, bank: &mut Bank) -> Outcome {
         // These steps replace the cluster, and with it the tellers' client.
-        if matches!(step, Step::Restore | Step::Lose) {
+        if matches!(step, Step::Restore | Step::Lose | Step::Move | Step::Failover) {
             bank.change_cluster();
             return self.take(step).await;
         }

@@ -22,7 +22,7 @@ use super::retention::Retention;
 use super::wait::insist;
 
 const ACCOUNTS: &str = "bank-accounts";
-const RECEIPTS: &str = "bank-receipts";
+pub(super) const RECEIPTS: &str = "bank-receipts";
 const INDEX: &str = "by-balance";
 /// So few accounts that transfers often wait for each other.
 const ACCOUNT_COUNT: usize = 6;

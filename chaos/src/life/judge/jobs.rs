@@ -36,6 +36,22 @@ pub(in crate::life) struct Jobs {
     latest: BTreeMap<(u32, Bytes), u64>,
 }
 
+impl Jobs {
+    /// Moves the jobs to the places that they have once their keyspace has grown.
+    pub(in crate::life) fn split(
+        &mut self,
+        places_of: impl Fn((u32, u64)) -> Vec<(u32, u64)>,
+        partition_of: impl Fn(&[u8]) -> u32,
+    ) {
+        let Self { fates, repeats, latest, .. } = self;
+        let moved = |(place, fate)| places_of(place).into_iter().map(move |it| (it, fate));
+        *fates = std::mem::take(fates).into_iter().flat_map(moved).collect();
+        *repeats = repeats.iter().copied().flat_map(&places_of).collect();
+        let by_child = |((_, key), offset): ((u32, Bytes), u64)| ((partition_of(&key), key), offset);
+        *latest = std::mem::take(latest).into_iter().map(by_child).collect();
+    }
+}
+
 /// Dead letters by partition and offset, with their events if those are still kept.
 pub(in crate::life) type Letters = BTreeMap<(u32, u64), Option<Event>>;
 

@@ -130,18 +130,23 @@ impl Life<'_> {
 
     /// Ends the cluster, and starts an empty one of the same name.
     async fn replace_cluster(&mut self) -> Outcome {
+        self.go_to(Cluster::start(self.settings)?).await
+    }
+
+    /// Ends the cluster, and goes on with another one.
+    pub(super) async fn go_to(&mut self, next: Cluster) -> Outcome {
         self.dropped.clear();
         self.access.client.close().await;
         self.cluster.check_processes()?;
         self.cluster.kill_all()?;
-        self.retired.push(std::mem::replace(self.cluster, Cluster::start(self.settings)?));
+        self.retired.push(std::mem::replace(self.cluster, next));
         self.access = self.cluster.connect(self.access.clock).await?;
         Ok(())
     }
 
     /// Checks that the records of `scratch` still have these keys, and brings the model and
     /// the shop up to date.
-    async fn go_on_restored(&mut self, keys: &Keys) -> Outcome {
+    pub(super) async fn go_on_restored(&mut self, keys: &Keys) -> Outcome {
         for (place, now) in self.scratch_keys().await? {
             let then = keys.get(&place).unwrap_or(&now);
             ensure(*then == now, || {
@@ -156,7 +161,7 @@ impl Life<'_> {
     }
 
     /// The model does not know the keys that are generated for records without one.
-    async fn scratch_keys(&self) -> Outcome<Keys> {
+    pub(super) async fn scratch_keys(&self) -> Outcome<Keys> {
         let Some(space) = self.spaces.iter().find(|it| it.kind == Kind::Scratch) else {
             return Ok(Keys::new());
         };
@@ -166,7 +171,7 @@ impl Life<'_> {
 
     /// Writes and commits. A log of seconds gets nothing: if it dropped or compacted what the first
     /// backup lacks, no time between the two could be restored.
-    async fn work_between_backups(&mut self) -> Outcome {
+    pub(super) async fn work_between_backups(&mut self) -> Outcome {
         let is_brief =
             |space: &Space| space.retention == Retention::BRIEF || space.kind == Kind::Prices;
         let spaces = self.spaces.iter_mut().filter(|space| !is_brief(space));

@@ -3,9 +3,11 @@
 
 mod backups;
 mod disks;
+mod growth;
 mod keyspaces;
 mod nodes;
 mod republish;
+mod standbys;
 
 use futures_util::future::try_join_all;
 use rand::RngExt;
@@ -44,6 +46,10 @@ impl Life<'_> {
             Step::Restore => self.restore().await,
             Step::Lose => self.lose().await,
             Step::Rewind => self.rewind().await,
+            Step::Move => self.switch_over(true).await,
+            Step::Failover => self.switch_over(false).await,
+            Step::Grow => self.grow().await,
+            Step::Order => self.order().await,
             Step::Outage => self.outage().await,
             Step::Kill => self.kill().await,
             Step::Crash => self.crash().await,
