@@ -35,8 +35,8 @@ pub(super) struct Chain {
     /// The times of the backups, in order. A partition that was taken whole begins a new chain.
     pub(super) times: Vec<u64>,
     pub(super) partitions: BTreeMap<u32, Contents>,
-    /// Whether it still has all its blocks.
-    pub(super) is_whole: bool,
+    /// False once the blocks that a standby has applied were forgotten.
+    pub(super) has_all_blocks: bool,
 }
 
 impl Chain {
@@ -73,7 +73,7 @@ impl<'a> Feed<'a> {
     }
 
     /// If the cluster no longer has the keyspace with this id: the time of the newest backup.
-    pub(super) fn is_dropped_by(&self, id: u64) -> Option<u64> {
+    pub(super) fn known_dropped_at_ms(&self, id: u64) -> Option<u64> {
         let (until_ms, inventory) = &self.inventory;
         let is_newer = self.chains.get(&id).is_none_or(|chain| chain.until_ms() < *until_ms);
         let is_gone = is_newer && inventory.identities().all(|it| it.id.0 != id);
@@ -92,7 +92,7 @@ impl<'a> Feed<'a> {
             if keyspace.is_system() {
                 continue;
             }
-            let new = || Chain { is_whole: true, ..Chain::default() };
+            let new = || Chain { has_all_blocks: true, ..Chain::default() };
             let chain = self.chains.entry(keyspace.id.0).or_insert_with(new);
             if steps.iter().any(|step| step.anew) {
                 chain.times.clear();

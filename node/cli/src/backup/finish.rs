@@ -148,7 +148,7 @@ async fn fill(client: &Client, plans: &mut [Plan<'_>], progress: &Progress) -> R
     Ok(())
 }
 
-/// Lets the logs begin where they did. Earlier backups have the records that were deleted after them.
+/// Deletes again the records that the original had deleted, which earlier backups still contain.
 async fn delete_records(client: &Client, plan: &Plan<'_>) -> Result<(), Failure> {
     let Plan { point, name, restore, ends, .. } = plan;
     for (parent, start) in settings::starts(&point.keyspace) {

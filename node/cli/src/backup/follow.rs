@@ -1,5 +1,6 @@
 //! `starling backup follow`: keeps standbys up to date until they are promoted.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
@@ -54,13 +55,13 @@ async fn follow(
     args: &FollowArgs,
 ) -> Result<(), Failure> {
     let mut follower = Follower::new(client, out, target, &args.selection, None);
-    let mut is_first = true;
+    let (mut is_first, mut passed_over) = (true, BTreeSet::new());
     loop {
         let progress = Progress::new(out, None);
         let followed = follower.round(StandbyPhase::Following, &progress).await;
         progress.clear();
         match followed {
-            Ok(followed) if !followed.promoted.is_empty() => {
+            Ok(followed) if !followed.promoted.is_empty() && !followed.has_standbys => {
                 let names = Vec::from_iter(followed.promoted);
                 let text = format!("promoted, and no longer followed: {}", names.join(", "));
                 return out.notice(&json!({ "promoted": names }), &text);
@@ -72,7 +73,8 @@ async fn follow(
             Ok(followed) if followed.is_stopped => {}
             // The first round has shown that the target is the right one.
             Ok(_) if is_first && args.anew => {
-                for standby in follower.standbys().await? {
+                check_named(&follower, &args.selection)?;
+                for standby in follower.followed_standbys().await? {
                     let (name, id) = (standby.keyspace.name.as_str(), standby.keyspace.id);
                     client.step_keyspace(name, id, KeyspaceStep::Purge).await?;
                 }
@@ -83,10 +85,14 @@ async fn follow(
                 if is_first {
                     check_named(&follower, &args.selection)?;
                 }
+                if followed.passed_over != passed_over {
+                    followed.complain_of_passed_over(out);
+                }
                 report(out, &followed, &progress)?;
+                passed_over = followed.passed_over;
             }
             // It has worked before, so it may work again.
-            Err(failure) if !is_first && !args.once && may_pass(&failure) => {
+            Err(failure) if !is_first && !args.once && is_transient(&failure) => {
                 out.complain(&format!("trying again: {failure}"));
             }
             Err(failure) => return Err(failure),
@@ -99,7 +105,7 @@ async fn follow(
     }
 }
 
-fn may_pass(failure: &Failure) -> bool {
+fn is_transient(failure: &Failure) -> bool {
     match failure {
         Failure::Client(ClientError::Refused(error)) => error.code != ErrorCode::KeyspaceExists,
         // The series that is being read may have been pruned.

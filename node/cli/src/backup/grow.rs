@@ -6,8 +6,8 @@
 //!
 //! Invariants:
 //!
-//! - The keyspace is untouched until the successor's time is fixed. A failure before that makes it
-//!   writable again.
+//! - Until the successor's time is fixed, the only change to the keyspace is that it becomes read-only,
+//!   and a failure undoes that.
 //! - Each step can be repeated, also after the command was killed.
 
 mod preview;
@@ -142,10 +142,22 @@ async fn grow(
     let follower = Follower::new(client, out, target, &selection, Some(args.partitions));
     let writer = open_scratch(client, target, keyspace, args.rate).await?;
     let mut growth = Growth { client, out, args, keyspace, target, writer, follower };
-    let phase = growth.follower.standbys().await?.first().map(|it| it.phase);
+    let successor = growth.follower.standbys().await?.pop();
+    let phase = successor.as_ref().map(|it| it.phase);
+    if let Some(partitions) = successor.map(|it| it.keyspace.partitions)
+        && phase != Some(StandbyPhase::Following)
+        && partitions != args.partitions
+    {
+        return Err(Failure::Usage(format!(
+            "a growth to {partitions} partitions is in its last step: finish that first"
+        )));
+    }
     if phase.is_none_or(|phase| phase == StandbyPhase::Following) {
         growth.copy_until_close().await?;
-        Preview::gather(client, keyspace, args.partitions).await?.check_consumers()?;
+        // Its settings may have changed meanwhile.
+        let (states, _) = client.keyspace_states().await?;
+        let now = states.iter().find(|it| it.id == keyspace.id).unwrap_or(keyspace);
+        Preview::gather(client, now, args.partitions).await?.check_consumers()?;
     }
     let clock = Clock::start();
     if phase != Some(StandbyPhase::Ending) {
@@ -298,7 +310,7 @@ async fn clean_up(
 ) -> Result<(), Failure> {
     let (states, _) = client.keyspace_states().await?;
     let live = states.iter().find(|it| it.is_in_use() && it.name.as_str() == name);
-    // Only a keyspace that has grown hides the keyspace that it comes from.
+    // Nodes report no `former` for a grown keyspace, so an ancestor without `former` means a growth.
     let Some(former) = live.filter(|it| it.former.is_none()).and_then(former_of) else {
         return Ok(());
     };

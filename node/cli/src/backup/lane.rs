@@ -3,7 +3,7 @@
 //! Invariants:
 //!
 //! - Every event is sent with the offset that it has in the backup. Offsets in between become holes.
-//! - One page is on its way at a time. A lane goes on where all replicas have its log.
+//! - One page is on its way at a time. A lane resumes at the offset up to which every replica has the log.
 
 use bytes::Bytes;
 use starling_client::backup::Restore;

@@ -61,7 +61,7 @@ pub(super) async fn run(
 pub(super) async fn resume(client: &Client, is_selected: impl Fn(&str) -> bool) {
     let mut standbys = client.standbys().await.unwrap_or_default();
     standbys.retain(|it| it.phase == StandbyPhase::Stopped && is_selected(&it.keyspace.name));
-    // The command's own failure is the one to report, and its repetition does not need this.
+    // An error is ignored: the original failure is reported, and a rerun also works on stopped standbys.
     let _ = enter(client, &standbys, StandbyPhase::Following).await;
 }
 
@@ -105,14 +105,31 @@ async fn promote(
     // Also those that an earlier attempt has shown.
     let names = standbys.iter().map(|it| it.keyspace.name.as_str());
     let names: Vec<&str> = names.chain(promoted.iter().map(String::as_str)).collect();
-    for chain in follower.feed().into_iter().flat_map(|feed| feed.chains.values()) {
-        if names.contains(&chain.keyspace.name.as_str()) {
-            finish::create_indexes(client, out, &chain.keyspace.name, &chain.keyspace.indexes)
-                .await?;
-        }
+    for name in &promoted {
+        out.complain(&format!("keyspace {name} was promoted earlier"));
     }
+    complete(client, out, &follower, &names).await?;
     finish::await_whole_logs(client, &names).await?;
     report(out, &plans, (finished.groups, finished.queues, users))
+}
+
+/// Gives the promoted keyspaces of these names their protection and their indexes.
+async fn complete(
+    client: &Client,
+    out: Out,
+    follower: &Follower<'_>,
+    names: &[&str],
+) -> Result<(), Failure> {
+    let (states, _) = client.keyspace_states().await?;
+    for state in states.iter().filter(|it| it.is_in_use() && names.contains(&it.name.as_str())) {
+        let origin = follower.feed().zip(standby::former_of(state));
+        let Some(chain) = origin.and_then(|(feed, id)| feed.chains.get(&id)) else { continue };
+        if chain.keyspace.protected && !state.is_protected {
+            client.protect_keyspace(&state.name, true).await?;
+        }
+        finish::create_indexes(client, out, &state.name, &chain.keyspace.indexes).await?;
+    }
+    Ok(())
 }
 
 /// Brings the standbys to the newest backup, and fixes their times. Returns them, and the names of the
@@ -130,10 +147,11 @@ async fn fix_times(
         enter(client, &standbys, StandbyPhase::Stopped).await?;
         let followed = follower.round(StandbyPhase::Stopped, progress).await;
         progress.clear();
-        let promoted = followed?.promoted;
+        let followed = followed?;
         standbys = follower.standbys().await?;
         if standbys.iter().all(|it| it.phase != StandbyPhase::Following) {
-            break promoted;
+            followed.complain_of_passed_over(out);
+            break followed.promoted;
         }
     };
     check_named(follower, selection)?;
@@ -141,7 +159,7 @@ async fn fix_times(
     let is_left_out = |standby: &mut StandbyState| {
         let former = standby::former_of(&standby.keyspace).unwrap_or_default();
         !feed.chains.contains_key(&former)
-            || (selection.keyspaces.is_empty() && feed.is_dropped_by(former).is_some())
+            || (selection.keyspaces.is_empty() && feed.known_dropped_at_ms(former).is_some())
     };
     let left_out: Vec<_> = standbys.extract_if(.., is_left_out).collect();
     for StandbyState { keyspace: KeyspaceState { name, .. }, .. } in &left_out {

@@ -5,8 +5,8 @@
 //!
 //! Invariants:
 //!
-//! - A log ends before the parent's first event that is stamped after the time. Events on time are in
-//!   stamp order, so it has all of those that are not, and whole appends only.
+//! - A log ends before the parent's first event that is stamped after the time. Events that are not
+//!   late are in stamp order, so the log has all of them up to that time, and no partial append.
 //! - All children of a parent end at the same offset.
 
 use futures_util::future::try_join_all;
@@ -30,7 +30,7 @@ use crate::Failure;
 const READS: usize = 4;
 /// Partitions of a backup that are restored at a time.
 pub(super) const PARTITIONS: usize = 8;
-/// Every node takes a request of the first size, and one as large as its limit on payloads.
+/// The least and the greatest size of a page. Every node accepts the least; a larger page must fit its limit on payloads.
 const PAGE_BYTES: (u64, u64) = (120 << 10, 1 << 20);
 /// How many children of a parent are asked at a time.
 const CHILDREN: usize = 4;

@@ -5,11 +5,11 @@
 //!
 //! Invariants:
 //!
-//! - A standby goes on only along backups that include the one whose time it has. Otherwise it is
-//!   restored again from the start.
+//! - A standby is continued only if the chain contains the backup that it last applied. Otherwise it is
+//!   restored again from the start, but only from backups of the same keyspace or of its successor.
 //! - Nodes have the erasures before any event of a round.
-//! - Manifests are read before the standbys' phases. So no follower sends a backup that a promotion,
-//!   which reads manifests after it has stopped the standbys, does not know.
+//! - Manifests are read before the standbys' phases. A promotion stops the standbys first and reads
+//!   the manifests afterwards, so it knows every backup that a follower may be sending.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -94,8 +94,22 @@ pub(super) struct Followed {
     pub(super) advanced: Vec<(u64, u64)>,
     /// Whether a promotion has stopped some standby, so that the round has done nothing.
     pub(super) is_stopped: bool,
+    /// Whether any keyspace is left to follow.
+    pub(super) has_standbys: bool,
     /// The names of the keyspaces that have been promoted.
     pub(super) promoted: BTreeSet<String>,
+    /// The names that the backups have for another keyspace than the one that the standby follows.
+    pub(super) passed_over: BTreeSet<String>,
+}
+
+impl Followed {
+    pub(super) fn complain_of_passed_over(&self, out: Out) {
+        for name in &self.passed_over {
+            out.complain(&format!(
+                "the newest backup of keyspace {name} does not continue its standby, which stays as it is. If the keyspace was created again on purpose, run `starling keyspace purge {name}`"
+            ));
+        }
+    }
 }
 
 /// What a round does for one keyspace of a backup.
@@ -126,7 +140,7 @@ impl<'a> Follower<'a> {
         self.feed.as_ref()
     }
 
-    /// Applies the newest complete backup to the standbys up to `phase`.
+    /// Applies the newest complete backup. With `Following`, does nothing if a promotion has stopped any standby.
     pub(super) async fn round(
         &mut self,
         phase: StandbyPhase,
@@ -142,16 +156,21 @@ impl<'a> Follower<'a> {
             (self.feed, followed.is_stopped) = (Some(feed), true);
             return Ok(followed);
         }
+        check_related(&feed, &standbys)?;
         if let Some(mut earlier) = self.earlier_feed(&feed, &standbys).await? {
-            let mut tasks = self.plan(&earlier, &standbys, &mut followed).await?;
-            tasks.retain(|task| task.continued.is_some());
+            let tasks = standbys.iter().filter_map(|it| self.continuation(&earlier, it)).collect();
             self.carry_out(&mut earlier, tasks, progress).await?;
             standbys = self.standbys().await?;
         }
         let tasks = self.plan(&feed, &standbys, &mut followed).await?;
-        if tasks.iter().any(|it| it.continued.is_none() && !feed.chains[&it.former].is_whole) {
+        // A standby that this follower has not filled may lack the blocks that the feed has forgotten.
+        let is_new = |task: &&Task| {
+            task.continued.as_ref().is_none_or(|it| !self.given.contains_key(&it.keyspace.id))
+        };
+        if tasks.iter().filter(is_new).any(|task| !feed.chains[&task.former].has_all_blocks) {
             return Box::pin(self.round(phase, progress)).await;
         }
+        followed.has_standbys = !tasks.is_empty();
         followed.advanced = self.carry_out(&mut feed, tasks, progress).await?;
         self.purge_dropped(&feed, &standbys).await?;
         self.feed = Some(feed);
@@ -207,6 +226,15 @@ impl<'a> Follower<'a> {
         }
     }
 
+    /// The task that takes a standby to the end of a feed, if the feed continues it.
+    fn continuation(&self, feed: &Feed<'_>, standby: &StandbyState) -> Option<Task> {
+        let former = former_of(&standby.keyspace)?;
+        let goes_on = standby.phase != StandbyPhase::Ending
+            && self.continues(feed, feed.chains.get(&former)?, standby);
+        let continued = Some(standby.clone());
+        goes_on.then_some(Task { former, continued, outdated: None, replication: None })
+    }
+
     /// Decides what becomes of each keyspace, and refuses the round before anything is changed.
     async fn plan(
         &self,
@@ -229,7 +257,7 @@ impl<'a> Follower<'a> {
             let is_unused_default = name == DEFAULT_KEYSPACE
                 && chain.partitions.is_empty()
                 && self.partitions.is_none();
-            if standby.is_none() && (is_unused_default || feed.is_dropped_by(former).is_some()) {
+            if standby.is_none() && (is_unused_default || feed.known_dropped_at_ms(former).is_some()) {
                 continue;
             }
             if live.is_some() && name != DEFAULT_KEYSPACE && !self.selection.replace {
@@ -240,7 +268,10 @@ impl<'a> Follower<'a> {
                 continue;
             }
             let outdated = standby.filter(|_| continued.is_none());
-            outdated.map_or(Ok(()), |it| check_replaceable(feed, chain, it))?;
+            if outdated.is_some_and(|it| it.until_ms > 0 && !may_replace(chain, it)) {
+                followed.passed_over.insert(name.to_owned());
+                continue;
+            }
             // A keyspace that takes the place of another has as many replicas.
             let replaced = live.and_then(|it| KeyspaceSpec::decode(&it.settings));
             tasks.push(Task {
@@ -265,6 +296,17 @@ impl<'a> Follower<'a> {
 
     fn shape(&self) -> Shape {
         Shape { partitions: self.partitions, lost_after_ms: None }
+    }
+
+    /// The standbys that the last round has filled.
+    pub(super) async fn followed_standbys(&self) -> Result<Vec<StandbyState>, Failure> {
+        let mut standbys = self.standbys().await?;
+        let is_dropped = |standby: &StandbyState| {
+            let feed = self.feed.as_ref().zip(former_of(&standby.keyspace));
+            feed.is_none_or(|(feed, id)| feed.known_dropped_at_ms(id).is_some())
+        };
+        standbys.retain(|it| self.given.contains_key(&it.keyspace.id) && !is_dropped(it));
+        Ok(standbys)
     }
 
     /// Whether a chain of backups goes on from where a standby is.
@@ -329,7 +371,7 @@ impl<'a> Follower<'a> {
         for (former, partition, end) in ends {
             let chain = feed.chains.get_mut(&former).expect("it was just read");
             chain.partitions.entry(partition).or_default().forget_up_to(end);
-            chain.is_whole = false;
+            chain.has_all_blocks = false;
         }
         Ok(times)
     }
@@ -382,7 +424,7 @@ impl<'a> Follower<'a> {
         standbys: &[StandbyState],
     ) -> Result<(), Failure> {
         for StandbyState { keyspace, until_ms, .. } in standbys {
-            let newest_ms = former_of(keyspace).and_then(|id| feed.is_dropped_by(id));
+            let newest_ms = former_of(keyspace).and_then(|id| feed.known_dropped_at_ms(id));
             if is_from(keyspace, feed)
                 && newest_ms.is_some_and(|ms| until_ms.saturating_add(DROPPED_KEPT_MS) < ms)
             {
@@ -439,25 +481,39 @@ fn is_promoted(live: &KeyspaceState, feed: &Feed<'_>, former: u64) -> bool {
     former_of(live) == Some(former) && is_from(live, feed)
 }
 
-/// Checks that a standby which cannot be continued has come from the same cluster as a chain, and is
-/// no newer. A wrong target must not cost the standby.
-fn check_replaceable(
-    feed: &Feed<'_>,
-    chain: &Chain,
-    standby: &StandbyState,
-) -> Result<(), Failure> {
-    let is_same = former_of(&standby.keyspace) == Some(chain.keyspace.id.0);
-    let is_created_again = standby.until_ms <= chain.keyspace.created_ms;
-    let problem = if !is_from(&standby.keyspace, feed) || !(is_same || is_created_again) {
-        "follows another cluster than the one whose backups"
-    } else if chain.until_ms() < standby.until_ms {
-        "is newer than the backups that"
-    } else {
+/// Whether a chain is of the keyspace with this id, or of one that continues its logs.
+fn descends_from(chain: &Chain, id: u64) -> bool {
+    let Keyspace { settings, former, .. } = &chain.keyspace;
+    let ancestors = KeyspaceSpec::decode(&settings.0).map_or_default(|(spec, _)| spec.ancestors);
+    chain.keyspace.id.0 == id
+        || former.is_some_and(|it| it.0 == id)
+        || ancestors.iter().any(|it| it.id == id)
+}
+
+/// Whether a standby that cannot be continued may be restored again from a chain. A keyspace that only has
+/// the same name may be that of a lost cluster's empty replacement, and must not cost the standby.
+fn may_replace(chain: &Chain, standby: &StandbyState) -> bool {
+    let is_empty_default = chain.keyspace.name == DEFAULT_KEYSPACE && chain.partitions.is_empty();
+    former_of(&standby.keyspace).is_some_and(|id| descends_from(chain, id))
+        && standby.until_ms <= chain.until_ms()
+        && !is_empty_default
+}
+
+/// Checks that a feed knows the keyspace of at least one standby, if there are any.
+fn check_related(feed: &Feed<'_>, standbys: &[StandbyState]) -> Result<(), Failure> {
+    let is_known = |standby: &StandbyState| {
+        let has = |id| feed.chains.values().any(|chain| descends_from(chain, id));
+        // `default` has the same id in every cluster, so it proves little.
+        (standby.keyspace.name.as_str() != DEFAULT_KEYSPACE || standbys.len() == 1)
+            && is_from(&standby.keyspace, feed)
+            && former_of(&standby.keyspace).is_some_and(has)
+    };
+    let Some(first) = standbys.first().filter(|_| !standbys.iter().any(is_known)) else {
         return Ok(());
     };
-    let (name, target) = (&chain.keyspace.name, feed.series.target.name());
+    let (name, target) = (first.keyspace.name.as_str(), feed.series.target.name());
     Err(Failure::Usage(format!(
-        "the standby of keyspace {name} {problem} {target} has: check the target, or give the standby up with `starling keyspace purge {name}`"
+        "{target} has the backups of a different cluster from the one that standby {name} follows: check the target, name other keyspaces with -k, or give the standby up with `starling keyspace purge {name}`"
     )))
 }
 

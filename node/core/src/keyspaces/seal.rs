@@ -199,7 +199,8 @@ pub(super) fn with_rule(
     require(writes != WriteRule::Plain, "an ordered keyspace stays ordered")?;
     next.settings.check()?;
     next.settings.check_kind()?;
-    if !known.settings.is_ordered() {
+    // A sealed keyspace has no write left, and a new seal would let delayed ones in again.
+    if !known.settings.is_ordered() && !known.is_sealed() {
         next.begin_seal(known, stamp)?;
     }
     Ok(next)
@@ -210,4 +211,28 @@ fn check_not_internal(keyspace: &Keyspace) -> Result<(), Refusal> {
         !is_internal(&keyspace.settings.name),
         "the cluster's own keyspaces cannot be made ordered or read-only",
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_clock::NodeId;
+
+    use super::*;
+    use crate::keyspaces::DEFAULT_KEYSPACE;
+
+    #[test]
+    fn a_later_seal_reopens_nothing_that_an_earlier_one_has_closed() {
+        let (all, stamp) = (Keyspaces::new(3), Stamp::new(HybridTime::new(9, 0), NodeId(1)));
+        let plain = all.get(DEFAULT_KEYSPACE).unwrap();
+        let ended = |mut keyspace: Keyspace| {
+            assert!(keyspace.lifecycle.seal.take().is_some());
+            keyspace
+        };
+        let read_only = ended(all.with_access(plain, true, stamp).unwrap());
+        let both = with_rule(&read_only, WriteRule::Ordered, stamp).unwrap();
+        assert!(both.is_sealed() && !both.accepts_plain_writes() && !both.accepts_ordered_writes());
+
+        let ordered = ended(with_rule(plain, WriteRule::Ordered, stamp).unwrap());
+        assert!(!all.with_access(&ordered, true, stamp).unwrap().accepts_plain_writes());
+    }
 }

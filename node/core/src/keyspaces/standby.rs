@@ -168,7 +168,7 @@ impl Keyspaces {
             (Following, Ending) => Err(Refusal::Lifecycle(
                 "another command has resumed the standby: promote it again".to_owned(),
             )),
-            (Stopped, Ending) if !self.is_complete(hidden, standby) => Err(Refusal::Lifecycle(
+            (Stopped, Ending) if !self.may_end(hidden, standby) => Err(Refusal::Lifecycle(
                 "the standby may lack the last changes of its keyspace: run the command again"
                     .to_owned(),
             )),
@@ -176,8 +176,8 @@ impl Keyspaces {
         }
     }
 
-    /// Whether a standby has a backup. A successor needs one from after its predecessor was sealed.
-    fn is_complete(&self, hidden: &Keyspace, standby: Standby) -> bool {
+    /// Whether a standby has applied a backup, which for a successor is from after its predecessor's seal.
+    fn may_end(&self, hidden: &Keyspace, standby: Standby) -> bool {
         let live = self.get(&hidden.settings.name).filter(|it| hidden.is_successor_of(it));
         let has_all_of = |live: &Arc<Keyspace>| {
             live.is_sealed() && live.changed.time.physical_ms() <= standby.until_ms

@@ -77,7 +77,8 @@ impl Duties {
     /// Whether this node has neither a write of the keyspace from before the seal, nor a hint of one.
     fn quiet(&mut self, kernel: &Kernel, others: &mut Others<'_>, keyspace: &Keyspace) -> bool {
         if !self.has_flushed {
-            // A batch would be cut in two. An erasure that began before may not look for locks.
+            // Wait for producers' batches, which the seal would leave half written, and for earlier
+            // erasures, which may not check for locks.
             let is_busy = others.writes.has_plain_writes(keyspace.id)
                 || others.erasing.is_erasing(keyspace.id)
                 || (keyspace.settings.is_read_only && others.producers.is_writing(keyspace.id));

@@ -206,7 +206,7 @@ impl Seals {
     }
 }
 
-/// Whether this node can take part in a seal. While the ring changes, the logs' replicas do too.
+/// Whether this node can take part in a seal. It cannot while the ring changes, because logs then move.
 fn is_ready(kernel: &Kernel) -> bool {
     kernel.is_sound() && kernel.cluster.phase() == RingPhase::Stable
 }

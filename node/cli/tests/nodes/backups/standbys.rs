@@ -148,11 +148,8 @@ async fn a_standby_takes_erasures_and_is_not_given_up_for_another_cluster() {
     let stranger = cluster_of(1);
     stranger.succeeds("keyspace create orders -p 2");
     stranger.succeeds(&format!("backup create {other}"));
-    // It was created after the standby's time, but in a cluster of the same name.
-    old.succeeds(&format!("backup create {target}"));
-    new.succeeds(&follow);
-    for command in [format!("backup follow {other} --once"), format!("backup promote {other}")] {
-        fails(&new.run(&command), 2, "another cluster");
+    for command in ["follow --once", "follow --once --anew", "promote"] {
+        fails(&new.run(&format!("backup {command} {other}")), 2, "different cluster");
     }
     new.succeeds(&format!("{follow} --anew"));
     new.succeeds(&format!("backup promote {target}"));
@@ -175,4 +172,49 @@ async fn retention_keeps_a_standby_small() {
     let client = new.client().await;
     until(async || log(&client, "orders", Start::Earliest).await.0.is_empty()).await;
     assert_eq!(new.succeeds("--json scan -k orders"), old.succeeds("--json scan -k orders"));
+}
+
+#[tokio::test]
+async fn a_standby_follows_a_growth_but_not_a_new_keyspace_of_its_name() {
+    let (old, new, dir) = (cluster_of(1), cluster_of(1), tempfile::tempdir().unwrap());
+    let (client, target) = (old.client().await, dir.path().display());
+    let follow = || {
+        old.succeeds(&format!("backup create {target}"));
+        let output = new.run(&format!("backup follow {target} --once"));
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    };
+    for name in ["orders", "stock"] {
+        old.succeeds(&format!("keyspace create {name} -p 1"));
+        old.succeeds(&format!("put -k {name} key value"));
+    }
+    // The running job keeps the growth from its last step, so a backup falls between its two runs.
+    let job = next(&client.keyspace("orders").queue("mail")).await;
+    fails(&old.run("keyspace grow orders -p 2"), 11, "the copy is ready");
+    follow();
+    job.acknowledge().await.unwrap();
+    old.succeeds("keyspace grow orders -p 2");
+    assert!(follow().contains("orders is restored again"));
+
+    old.succeeds("keyspace drop stock --yes");
+    old.succeeds("keyspace create stock -p 1");
+    assert!(follow().contains("stock does not continue its standby"));
+    new.succeeds(&format!("backup promote {target} -k stock"));
+    assert_eq!(new.succeeds("get -k stock key").trim(), "value");
+}
+
+#[tokio::test]
+async fn the_promotion_of_one_keyspace_leaves_the_others_followed() {
+    let (old, new, dir) = (cluster_of(1), cluster_of(1), tempfile::tempdir().unwrap());
+    let (client, target) = (new.client().await, dir.path().display());
+    old.succeeds("keyspace create orders -p 1");
+    old.succeeds("keyspace create stock -p 1");
+    old.succeeds(&format!("backup create {target}"));
+    new.succeeds(&format!("backup promote {target} -k stock"));
+    let _follower = in_background(&new, &format!("backup follow {target} --interval 50ms"));
+    for _ in 0..3 {
+        let before = standby_time(&client, "orders").await;
+        old.succeeds(&format!("backup create {target}"));
+        until(async || before < standby_time(&client, "orders").await).await;
+    }
 }

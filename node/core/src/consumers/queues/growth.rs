@@ -18,7 +18,8 @@ pub fn key_prefixes(keyspace: u64) -> [String; 4] {
     records::prefixes_of(keyspace)
 }
 
-/// The offsets of a partition at which some queue of a keyspace has an unfinished job before a finished one.
+/// The offsets of a partition at which some queue of a keyspace has a job that has failed, is leased,
+/// or is unfinished below a finished one.
 pub fn open_offsets(stored: &BTreeMap<Bytes, Bytes>, keyspace: u64, parent: u32) -> BTreeSet<u64> {
     let queues = with_prefix(stored, &records::queues_prefix(Some(keyspace)));
     let state = |(_, queue): (&Bytes, &Bytes)| {
