@@ -72,8 +72,7 @@ impl Keyspace {
 
     /// Whether its replicas accept the plain writes that coordinators send them.
     pub(crate) fn accepts_plain_writes(&self) -> bool {
-        self.begins_plain_writes()
-            || self.is_quieting()
+        self.begins_plain_writes() || (self.is_quieting() && self.may_have_plain_writes())
     }
 
     /// Whether its proposers put new events into cuts.
