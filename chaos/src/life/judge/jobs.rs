@@ -47,7 +47,8 @@ impl Jobs {
         let moved = |(place, fate)| places_of(place).into_iter().map(move |it| (it, fate));
         *fates = std::mem::take(fates).into_iter().flat_map(moved).collect();
         *repeats = repeats.iter().copied().flat_map(&places_of).collect();
-        let by_child = |((_, key), offset): ((u32, Bytes), u64)| ((partition_of(&key), key), offset);
+        let by_child =
+            |((_, key), offset): ((u32, Bytes), u64)| ((partition_of(&key), key), offset);
         *latest = std::mem::take(latest).into_iter().map(by_child).collect();
     }
 }

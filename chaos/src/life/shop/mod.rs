@@ -101,7 +101,9 @@ impl Shop {
     pub(super) async fn accompany(&self, access: &Access, step: Step) -> Outcome {
         let action = match step {
             // These steps tell the shop what to do, because it must rest at the restored time.
-            Step::Restore | Step::Lose | Step::Rewind | Step::Move | Step::Failover => return Ok(()),
+            Step::Restore | Step::Lose | Step::Rewind | Step::Move | Step::Failover => {
+                return Ok(());
+            }
             // Its workers and its group must be stopped.
             Step::Grow => return Ok(()),
             Step::Drop | Step::Undrop => "drop",

@@ -17,20 +17,26 @@ pub(super) struct Shape {
 }
 
 impl Shape {
-    /// The encoded settings of the restored keyspace.
+    /// The encoded settings of the restored keyspace. They list no ancestors unless they have to,
+    /// because those need data format 6.
     pub(super) fn settings(self, keyspace: &Keyspace) -> Result<Bytes, Failure> {
-        let as_they_are = || Ok(keyspace.settings.0.clone());
         // The nodes may be of a later release, and know what this command does not.
-        let Some((mut spec, starts)) = KeyspaceSpec::decode(&keyspace.settings.0) else {
-            let is_plain = self.partitions.is_none() && self.lost_after_ms.is_none();
-            return if is_plain { as_they_are() } else { Err(unknown(keyspace)) };
-        };
+        let spec = KeyspaceSpec::decode(&keyspace.settings.0).map(|(spec, _)| spec);
+        let is_same = self.lost_after_ms.is_none()
+            && self.partitions.is_none_or(|it| spec.as_ref().is_some_and(|spec| spec.partitions == it));
+        if is_same && spec.is_none_or(|spec| spec.ancestors.is_empty()) {
+            return Ok(keyspace.settings.0.clone());
+        }
+        self.settings_with_ancestors(keyspace)
+    }
+
+    /// The same with the keyspace of the backup as the last ancestor.
+    pub(super) fn settings_with_ancestors(self, keyspace: &Keyspace) -> Result<Bytes, Failure> {
+        let (mut spec, starts) =
+            KeyspaceSpec::decode(&keyspace.settings.0).ok_or_else(|| unknown(keyspace))?;
         let before = spec.partitions;
         spec.partitions = self.partitions.unwrap_or(before);
         check_growth(&keyspace.name, spec.kind.is_topic(), before, spec.partitions)?;
-        if spec.partitions == before && self.lost_after_ms.is_none() && spec.ancestors.is_empty() {
-            return as_they_are();
-        }
         let ancestor = |id, lost_after_ms| Ancestor { id, partitions: before, lost_after_ms };
         if let Some(former) = keyspace.former.filter(|_| spec.ancestors.is_empty()) {
             spec.ancestors.push(ancestor(former.0, None));

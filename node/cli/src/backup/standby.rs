@@ -246,7 +246,7 @@ impl<'a> Follower<'a> {
         let mut tasks = Vec::new();
         for (former, chain) in self.selected(feed) {
             let name = chain.keyspace.name.as_str();
-            self.shape().settings(&chain.keyspace)?;
+            self.shape().settings_with_ancestors(&chain.keyspace)?;
             let live = states.iter().find(|it| it.is_in_use() && it.name.as_str() == name);
             let standby = standbys.iter().find(|it| it.keyspace.name.as_str() == name);
             if standby.is_none() && live.is_some_and(|it| is_promoted(it, feed, former)) {
@@ -257,7 +257,9 @@ impl<'a> Follower<'a> {
             let is_unused_default = name == DEFAULT_KEYSPACE
                 && chain.partitions.is_empty()
                 && self.partitions.is_none();
-            if standby.is_none() && (is_unused_default || feed.known_dropped_at_ms(former).is_some()) {
+            if standby.is_none()
+                && (is_unused_default || feed.known_dropped_at_ms(former).is_some())
+            {
                 continue;
             }
             if live.is_some() && name != DEFAULT_KEYSPACE && !self.selection.replace {
@@ -449,7 +451,7 @@ pub(super) async fn begin(
         name: keyspace.name.as_str().into(),
         former: keyspace.id.0,
         source,
-        settings: shape.settings(keyspace)?.into(),
+        settings: shape.settings_with_ancestors(keyspace)?.into(),
         replication,
         ttl_ms: keyspace.ttl_ms,
     };

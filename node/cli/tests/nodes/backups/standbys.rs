@@ -77,7 +77,7 @@ async fn a_planned_move_loses_no_write_and_the_way_back_is_another() {
     old.succeeds(&format!("backup follow {back} -k orders --once --replace"));
     old.succeeds(&format!("backup promote {back} -k orders --replace"));
     old.succeeds("put -k orders third value");
-    assert_eq!(log(&client, "orders", cursor.into()).await.0.len(), 2);
+    assert_eq!(log(&old.client().await, "orders", cursor.into()).await.0.len(), 2);
 }
 
 #[tokio::test]
