@@ -18,7 +18,7 @@ impl Life<'_> {
         }
         self.tell_shop(&["mark"]).await?;
         if is_planned {
-            for keyspace in self.access.client.keyspace_definitions().await? {
+            for (_, keyspace) in self.access.client.keyspace_definitions().await? {
                 let name = keyspace.settings().name.as_str();
                 if !name.starts_with('_') {
                     self.cluster.run(&["keyspace", "alter", name, "--read-only"]).await?;

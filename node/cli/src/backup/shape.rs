@@ -23,7 +23,9 @@ impl Shape {
         // The nodes may be of a later release, and know what this command does not.
         let spec = KeyspaceSpec::decode(&keyspace.settings.0).map(|(spec, _)| spec);
         let is_same = self.lost_after_ms.is_none()
-            && self.partitions.is_none_or(|it| spec.as_ref().is_some_and(|spec| spec.partitions == it));
+            && self
+                .partitions
+                .is_none_or(|it| spec.as_ref().is_some_and(|spec| spec.partitions == it));
         if is_same && spec.is_none_or(|spec| spec.ancestors.is_empty()) {
             return Ok(keyspace.settings.0.clone());
         }
