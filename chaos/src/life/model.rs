@@ -69,6 +69,11 @@ pub(super) struct Space {
     pub(super) erased_offsets: BTreeSet<(u32, u64)>,
     /// The offsets that its group has committed, by partition.
     pub(super) commits: BTreeMap<u32, u64>,
+    /// By partition, where its log ended when the keyspace last grew. Before that, it has holes for
+    /// the events of other partitions.
+    pub(super) grown_at: BTreeMap<u32, u64>,
+    /// Whether a failover has made its logs skip offsets.
+    pub(super) has_failed_over: bool,
     /// What its queue has handed out.
     pub(super) jobs: Jobs,
     /// The optional fields of its schema, if it has one.
@@ -130,6 +135,8 @@ impl Space {
             unannounced: Vec::new(),
             erased_offsets: BTreeSet::new(),
             commits: BTreeMap::new(),
+            grown_at: BTreeMap::new(),
+            has_failed_over: false,
             jobs: Jobs::default(),
             extras: Extras::default(),
             keys: KEYS,

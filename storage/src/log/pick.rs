@@ -212,8 +212,11 @@ impl LogReader {
         cache: &FrameCache,
     ) -> Result<Vec<Bytes>, Error> {
         let mut picked = Picked::new(numbers, bytes_max);
+        let last = picked.wanted.last().map_or(0, |(number, _)| *number);
         while let Some(number) = picked.number() {
-            match self.place(number, usize::MAX, in_memory(MARK_DISTANCE))? {
+            // Records in memory are copied, so none after the last wanted one is asked for.
+            let records_max = usize::try_from(last - number + 1).unwrap_or(usize::MAX);
+            match self.place(number, records_max, in_memory(MARK_DISTANCE))? {
                 Place::End => break,
                 Place::Memory(records) => {
                     let (mut at, mut offset, mut next) = (number, 0, Some(number));

@@ -7,6 +7,9 @@ use super::super::model::{Record, Space};
 use super::super::retention::Retention;
 use super::{Entry, Event, identify};
 
+/// As G33 says.
+const SKIPPED_BY_FAILOVER: u64 = 1 << 24;
+
 /// How a log was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::life) enum Reader {
@@ -57,8 +60,14 @@ pub(in crate::life) fn log(
 ) -> Outcome {
     let may_hide = !space.definition.is_topic() || space.log(partition).any(|it| it.is_own_write);
     let may_skip = space.retention == Retention::Compacted || reader == Reader::Kafka && may_hide;
+    let grown_at = space.grown_at.get(&partition).copied().unwrap_or(0);
+    let is_hole = |from: u64, to: u64| {
+        may_skip
+            || to <= grown_at
+            || (space.has_failed_over && to - from.max(grown_at) == SKIPPED_BY_FAILOVER)
+    };
     whole(space, partition, entries)
-        .and_then(|()| in_order(entries, may_skip))
+        .and_then(|()| in_order(entries, is_hole))
         .and_then(|()| nothing_else(space, partition, entries, began_ms))
         .map_err(|problem| problem.at(&format!("partition {partition}, read by {reader:?}")))
 }
@@ -88,10 +97,13 @@ fn whole(space: &Space, partition: u32, entries: &[Entry]) -> Outcome {
     })
 }
 
-fn in_order(entries: &[Entry], may_skip: bool) -> Outcome {
+/// `is_hole` tells whether the offsets from its first argument up to its second may have no events.
+fn in_order(entries: &[Entry], is_hole: impl Fn(u64, u64) -> bool) -> Outcome {
     entries.iter().zip(entries.iter().skip(1)).try_for_each(|(a, b)| {
         let (a, b) = (a.offset, b.offset);
-        ensure(a + 1 == b || may_skip && a < b, || format!("offset {b} follows offset {a}"))
+        ensure(a + 1 == b || a < b && is_hole(a + 1, b), || {
+            format!("offset {b} follows offset {a}")
+        })
     })
 }
 

@@ -26,7 +26,10 @@ impl Life<'_> {
         for index in self.choose_tables() {
             write(&self.access, [&mut self.spaces[index]]).await?;
             let partitions = self.double(self.spaces[index].name()).await?;
-            self.spaces[index].split(partitions);
+            let space = &mut self.spaces[index];
+            space.split(partitions);
+            space.grown_at =
+                self.access.client.keyspace(space.name()).changes().await?.cursor().offsets;
         }
         self.tell_shop(&["trade"]).await.map(drop)
     }

@@ -30,6 +30,7 @@ impl Life<'_> {
         if !is_planned {
             // The failover loses these orders, and their customers repeat them.
             self.tell_shop(&["trade"]).await?;
+            self.spaces.iter_mut().for_each(|space| space.has_failed_over = true);
         }
         self.go_to(standby).await?;
         self.cluster.run(&["backup", "promote", &target]).await?;
