@@ -58,7 +58,7 @@ fn surplus(
     // Do not count the first segment of a log: it may hold events that are older than the ones
     // being removed.
     let behind_first =
-        |(_, it): (_, &Holding)| it.segments.iter().skip(1).map(|it| it.bytes).sum::<u64>();
+        |(_, it): (_, &Holding)| it.segments.iter().skip(1).map(|it| it.event_bytes()).sum::<u64>();
     let mut newer: u64 = logs.clone().map(behind_first).sum();
     if mutation::is(Mutation::SharedSize) {
         newer = holdings.values().map(Holding::archived_bytes).sum();
@@ -73,7 +73,7 @@ fn surplus(
         let segments = &holdings[&log].segments;
         starts.insert(log, segments[at].offsets.end);
         if let Some(next) = segments.get(at + 1) {
-            newer -= next.bytes;
+            newer -= next.event_bytes();
             firsts.push(Reverse((next.greatest, log, at + 1)));
         }
     }

@@ -203,16 +203,13 @@ impl Holding {
         self.recent_offsets() * self.sample.offset_bytes
     }
 
-    /// Where the last `bytes` archived bytes begin; `None` if there are fewer.
+    /// Where the last `bytes` bytes of archived events begin, or an earlier place; `None` if there are fewer.
     pub(super) fn before_last(&self, mut bytes: u64) -> Option<Position> {
         for segment in self.segments.iter().rev() {
-            if bytes <= segment.bytes {
-                return Some(Position {
-                    segment: segment.offsets.start,
-                    byte: segment.bytes - bytes,
-                });
+            if let Some(byte) = segment.event_bytes().checked_sub(bytes) {
+                return Some(Position { segment: segment.offsets.start, byte });
             }
-            bytes -= segment.bytes;
+            bytes -= segment.event_bytes();
         }
         None
     }

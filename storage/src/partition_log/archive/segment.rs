@@ -34,6 +34,8 @@ const EMPTY_FRAME_OFFSETS: u64 = (FRAME_RECORDS_TARGET / 2) as u64;
 /// The records of such a frame, each after its length. Long holes are written and read in whole frames.
 static EMPTY_FRAME: [[u8; 2]; FRAME_RECORDS_TARGET / 2] =
     [[1, REMOVED[0]]; FRAME_RECORDS_TARGET / 2];
+/// The most that such a frame takes in a file.
+const EMPTY_FRAME_BYTES: u64 = 180;
 /// The most holes in a row that one read passes in whole frames.
 const HOLES_MAX: usize = 32;
 
@@ -95,6 +97,18 @@ impl Stored {
         };
         stored.write_index(disk, &segment.path);
         Ok(stored)
+    }
+
+    /// Its size without what its holes may take. Limits on the size of a log go by this, so that a long
+    /// hole does not push out events.
+    pub(super) fn event_bytes(&self) -> u64 {
+        let frames = (self.offsets.end - self.offsets.start) / EMPTY_FRAME_OFFSETS;
+        self.bytes.saturating_sub(frames * EMPTY_FRAME_BYTES)
+    }
+
+    /// Whether it may have a hole of many kilobytes.
+    pub(super) fn may_have_long_hole(&self) -> bool {
+        self.event_bytes() + (64 << 10) < self.bytes
     }
 
     fn take(&mut self, at: u64, frame: FrameRef<'_>) {
@@ -350,5 +364,29 @@ impl SegmentWriter {
             file.sync().map_err(write_failed("sync", &path))?;
         }
         Ok((path, self.stored))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::SimDisk;
+
+    #[test]
+    fn a_long_hole_takes_few_reads_and_counts_for_no_size() {
+        const END: u64 = 1 << 24;
+        let (disk, log) = (SimDisk::new(1), LogId::default());
+        let mut writer = SegmentWriter::create(&disk, "hole".to_owned(), 0, 0).unwrap();
+        writer.write(&holes(log, 0..END).collect::<Vec<_>>()).unwrap();
+        let file = Segment { len: writer.stored.bytes, ..writer.file.clone() };
+        let (_, stored) = writer.finish().unwrap();
+        assert!(stored.event_bytes() == 0 && stored.may_have_long_hole(), "{}", stored.bytes);
+        let (mut next, mut reads) = (5, 0);
+        while next < END {
+            let page = stored.read(&file, (log, next), (100, 1 << 20)).unwrap();
+            assert!(page[0].offset == next && page.iter().all(|it| it.change.event.is_hole()));
+            (next, reads) = (page.last().unwrap().next(), reads + 1);
+        }
+        assert!(next == END && reads <= 6, "{next} after {reads} reads");
     }
 }

@@ -238,6 +238,8 @@ impl Files<'_> {
             // Do not append to a segment with removed events: new events would keep those on the
             // disk for longer.
             let is_open = holding.start() <= before.offsets.start && !before.is_ragged;
+            // The size of the events behind a long hole would not be known.
+            let is_open = is_open && !before.may_have_long_hole();
             (before.offsets.end == free.start && is_open && before.bytes < full)
                 .then(|| Stored::clone(before))
         });
