@@ -80,7 +80,7 @@ impl From<wire::Version> for Version {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EventInfo {
-    /// The number of the event among the events of its key, counted from 0. Only conditional-only
+    /// The number of the event among the events of its key, counted from 0. Only ordered
     /// keyspaces count revisions. Events that were written before data format 3 have no revision.
     pub revision: Option<u64>,
     /// Whether this is the first event of its [append](crate::Append). Always true for a single put

@@ -99,7 +99,7 @@ impl Import {
     }
 
     /// Like [`Self::write`], for events that keep their [revisions](crate::EventInfo::revision) if the
-    /// keyspace is conditional-only. Needs data format 5.
+    /// keyspace is ordered. Needs data format 5.
     ///
     /// # Errors
     /// The same as for [`Self::write`].

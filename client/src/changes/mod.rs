@@ -219,10 +219,13 @@ impl Changes {
     pub async fn subscribe(mut self) -> Result<ChangeStream, ClientError> {
         let Self { client, keyspace, start, newest_ms, partitions, request, .. } = &mut self;
         let routing = client.routing();
-        // A topic may have gained partitions since the last refresh.
-        let is_known = |(_, count): (u64, u32)| {
-            !routing.is_topic(keyspace)
-                || partitions.as_ref().is_some_and(|wanted| wanted.iter().all(|it| *it < count))
+        // The keyspace may have gained partitions since the last refresh, and with them a new id.
+        let is_known = |(id, count): (u64, u32)| {
+            let has_partitions = match &*partitions {
+                Some(wanted) => wanted.iter().all(|it| *it < count),
+                None => !routing.is_topic(keyspace),
+            };
+            has_partitions && !matches!(&*start, Start::Cursor(cursor) if cursor.keyspace != id)
         };
         if !routing.logs(keyspace).is_some_and(is_known) {
             client.find_keyspace(keyspace).await?;

@@ -95,7 +95,7 @@ pub struct Appended {
     pub version: Stamp,
     /// For each [key](Append::key), the stamp of its last event.
     pub versions: Vec<Stamp>,
-    /// The revision of the last event, in a conditional-only keyspace. `None` if the append has
+    /// The revision of the last event, in an ordered keyspace. `None` if the append has
     /// several keys.
     pub revision: Option<u64>,
     /// The id of the request.
@@ -148,7 +148,7 @@ impl Append {
     }
 
     /// Like [`Self::expect`], but compares the [revision](crate::EventInfo::revision) of the newest
-    /// event. Works only in a conditional-only keyspace. Once a value has expired, its revision no
+    /// event. Works only in an ordered keyspace. Once a value has expired, its revision no
     /// longer matches.
     pub fn expect_revision(mut self, revision: impl Into<Option<u64>>) -> Self {
         self.last.expected = revision.into().map_or(Expectation::Absent, Expectation::Revision);

@@ -17,7 +17,7 @@ use crate::error::ClientError;
 use crate::event::{EventInfo, Version};
 use crate::inner::Inner;
 
-/// Steps on keys of conditional-only keyspaces, which happen together and exactly once, or not at all
+/// Steps on keys of ordered keyspaces, which happen together and exactly once, or not at all
 /// (G29 in `GUARANTEES.md`). Await the transaction to send it.
 ///
 /// A transaction has 1 to 100 steps and at most 1 MiB, and names each key once. Transactions on the same

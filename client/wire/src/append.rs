@@ -22,7 +22,7 @@ pub enum Expectation {
     Absent,
     /// Its newest event has this stamp.
     Version(WireStamp),
-    /// Its newest event has this revision. Only conditional-only keyspaces count revisions.
+    /// Its newest event has this revision. Only ordered keyspaces count revisions.
     Revision(u64),
 }
 

@@ -145,7 +145,7 @@ pub enum Response {
         stamp: WireStamp,
         /// Its offset; `None` if the append was repeated after the log had dropped it.
         offset: Option<u64>,
-        /// Its revision, in a conditional-only keyspace.
+        /// Its revision, in an ordered keyspace.
         revision: Option<u64>,
     },
     /// What clients have asked of the node.

@@ -40,7 +40,7 @@ pub enum FirstAnswer {
         stamp: WireStamp,
         /// Its offset, if the log still has it.
         offset: Option<u64>,
-        /// Its revision, in a conditional-only keyspace.
+        /// Its revision, in an ordered keyspace.
         revision: Option<u64>,
     },
     /// As [`Response::Updated`] without a value.

@@ -1,4 +1,4 @@
-//! Transactions: steps on keys of conditional-only keyspaces, of which all happen or none.
+//! Transactions: steps on keys of ordered keyspaces, of which all happen or none.
 
 use bincode::{BorrowDecode, Encode};
 

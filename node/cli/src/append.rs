@@ -38,7 +38,7 @@ pub struct AppendArgs {
     /// it.
     #[arg(long, group = "condition", value_name = "STAMP")]
     if_version: Option<Stamp>,
-    /// Append only if the newest event of the key has this revision. Only conditional-only
+    /// Append only if the newest event of the key has this revision. Only ordered
     /// keyspaces count revisions.
     #[arg(long, group = "condition", value_name = "NUMBER")]
     if_revision: Option<u64>,

@@ -144,7 +144,7 @@ pub(crate) enum ClientCommand {
     Update(update::UpdateArgs),
     /// Write, check and read several keys atomically, and print the result of each step.
     ///
-    /// The steps may be on any keys of conditional-only keyspaces. All of them happen, or none. If a
+    /// The steps may be on any keys of ordered keyspaces. All of them happen, or none. If a
     /// step is refused, the error names it.
     Transaction(transaction::TransactionArgs),
     /// Read the newest value of a key.

@@ -132,7 +132,7 @@ pub struct HistoryArgs {
     /// Only events after the one with this stamp.
     #[arg(long, value_name = "STAMP", conflicts_with = "from")]
     after: Option<Stamp>,
-    /// Only events from this revision on. Only conditional-only keyspaces count revisions; --json
+    /// Only events from this revision on. Only ordered keyspaces count revisions; --json
     /// shows the revision of each event.
     #[arg(long, value_name = "NUMBER", conflicts_with_all = ["from", "after"])]
     from_revision: Option<u64>,

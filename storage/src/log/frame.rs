@@ -366,6 +366,22 @@ pub(crate) fn decode_frame_in<'a>(
     Ok((FrameRef { number: header.number, count: header.count, durable, records }, size))
 }
 
+/// The payload of a frame with these records, which must get smaller by compression.
+pub(crate) fn compressed(records: &[u8]) -> Vec<u8> {
+    let mut payload = Vec::new();
+    assert!(compress(records, &mut payload));
+    payload
+}
+
+/// The header of the frame at the start of `bytes`, if the frame is sound and has this
+/// [`compressed`] payload. Returns its first record's number and its count of records.
+pub(super) fn match_compressed(salt: u32, bytes: &[u8], payload: &[u8]) -> Option<(u64, u16)> {
+    let header = decode_header(bytes).ok().filter(|it| it.compression == COMPRESSION_LZ4)?;
+    let all = bytes.get(..FRAME_HEADER_SIZE + header.length)?;
+    let is_sound = || crc32c::crc32c_append(salt, &all[4..]) == u32::from_le_bytes(array(all, 0));
+    (all[FRAME_HEADER_SIZE..] == *payload && is_sound()).then_some((header.number, header.count))
+}
+
 /// The bytes of an earlier frame with which the records of this one end. It must have been decoded.
 pub(super) fn repeated(frame: &[u8]) -> Option<Stretch> {
     (frame[22] == COMPRESSION_REPEAT).then(|| Stretch::from_bytes(&array(frame, FRAME_HEADER_SIZE)))

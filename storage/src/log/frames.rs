@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::frame::{
     FRAME_HEADER_SIZE, FRAME_RECORDS_TARGET, Frame, FrameRef, Stretch, decode_frame_in,
-    decode_header, frame_size, is_whole, repeated,
+    decode_header, frame_size, is_whole, match_compressed, repeated,
 };
 use super::segment::{Segment, Use};
 use crate::packed::change_in_record;
@@ -113,6 +113,22 @@ impl<'a> Frames<'a> {
             if fits { Ok(frame.next()) } else { Err(DecodeError::Corrupt("frame number")) }
         });
         frame.map(Some)
+    }
+
+    /// Goes past the next frame without decompressing it, if it has this compressed payload. Returns
+    /// whether it has. Whatever is wrong with a frame is left for [`Self::next_frame_in`] to report.
+    pub(crate) fn skip_if(&mut self, payload: &[u8]) -> bool {
+        if self.is_at_end() || (!is_whole(&self.buffer[self.start..]) && self.fill(true).is_err()) {
+            return false;
+        }
+        let found = match_compressed(self.segment.head.salt, &self.buffer[self.start..], payload);
+        let Some((_, count)) = found.filter(|(number, _)| *number == self.number) else {
+            return false;
+        };
+        self.number += u64::from(count);
+        self.start += FRAME_HEADER_SIZE + payload.len();
+        self.offset += (FRAME_HEADER_SIZE + payload.len()) as u64;
+        true
     }
 
     fn is_at_end(&self) -> bool {

@@ -19,7 +19,7 @@ mod shared;
 #[cfg(test)]
 pub(crate) use frame::FRAME_LAYOUT;
 pub(crate) use frame::encode_frame;
-pub(crate) use frame::{
+pub(crate) use frame::{compressed, 
     FRAME_HEADER_SIZE, FRAME_RECORDS_TARGET, FrameHead, FrameRef, Packing, Record, Stretch,
     pack_frame,
 };

@@ -192,7 +192,7 @@ impl Archive {
     /// # Errors
     /// [`Error::Full`], [`Error::Io`]: a retry may succeed. [`Error::WriteFailed`]: a sync failed.
     pub(crate) fn add(&mut self, log: LogId, events: &[Logged]) -> Result<(), Error> {
-        self.store.change(log, |holding| holding.oldest = None);
+        self.store.change(log, |holding| (holding.oldest, holding.eventless_at) = (None, None));
         self.store.files().add(log, events)
     }
 

@@ -262,7 +262,8 @@ impl<'a> Follower<'a> {
             {
                 continue;
             }
-            if live.is_some() && name != DEFAULT_KEYSPACE && !self.selection.replace {
+            // A name that was taken after its standby began is in the way only of the promotion.
+            if live.is_some() && standby.is_none() && name != DEFAULT_KEYSPACE && !self.selection.replace {
                 return Err(in_use(name));
             }
             let continued = standby.filter(|it| self.continues(feed, chain, it));

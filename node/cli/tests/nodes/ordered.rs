@@ -30,7 +30,7 @@ async fn a_busy_keyspace_becomes_ordered_and_then_read_only() {
     let (events, ends) = log(&client, "orders", Start::Earliest).await;
     writers.refused().await.assert_are(events.values());
 
-    for write in ["put -k orders k v", "del -k orders sale", "append -k orders stream event"] {
+    for write in ["put -k orders k v", "del -k orders sale", "append -k orders stream event", "republish -k orders"] {
         fails(&cluster.run(write), 13, "read-only");
     }
     fails(&cluster.run("erase -k orders sale --yes"), 13, "read-only");

@@ -54,6 +54,11 @@ impl Keyspace {
         !self.is_topic() && parent.is_some_and(|it| it.partitions < self.partitions())
     }
 
+    /// Whether it has grown from the keyspace with this id, and so has all offsets of that one.
+    pub fn has_grown_from(&self, id: KeyspaceId) -> bool {
+        self.has_grown() && self.settings.ancestors.last().is_some_and(|it| it.id == id.0)
+    }
+
     /// Whether it continues `other` with more partitions.
     pub(super) fn is_successor_of(&self, other: &Self) -> bool {
         self.lifecycle.former == Some(other.id) && self.has_grown()

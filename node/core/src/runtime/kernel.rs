@@ -432,6 +432,13 @@ impl Kernel {
         self.keyspaces.get_live(id).cloned().ok_or_else(dropped)
     }
 
+    /// As [`Self::keyspace_with`], for a request that has named the keyspace. If that has grown since,
+    /// the client is told to try again.
+    pub(crate) fn named_keyspace_with(&self, id: KeyspaceId) -> Result<Arc<Keyspace>, Refusal> {
+        let has_grown = || self.keyspaces.iter().any(|keyspace| keyspace.has_grown_from(id));
+        self.keyspace_with(id).map_err(|refusal| if has_grown() { Refusal::Growing } else { refusal })
+    }
+
     /// The refusal for a keyspace that does not exist, unless this node may only have missed it.
     pub(crate) fn if_certain(&self, refusal: Refusal) -> Refusal {
         if self.knows_all_keyspaces() { refusal } else { Refusal::KeyspacesMissing }

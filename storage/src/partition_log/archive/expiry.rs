@@ -22,6 +22,8 @@ use crate::{Error, LogBounds};
 
 /// The most events, and the most bytes, that a search reads at once.
 const PAGE: (usize, usize) = (16, 16 << 10);
+/// Stands for the stamp of the first event of a log that has nothing but holes.
+const ONLY_HOLES: Stamp = Stamp::MAX;
 /// Maximum number of logs that one step examines.
 const STEP_LOGS: usize = 64;
 
@@ -109,7 +111,7 @@ impl Expiry {
             let is_any = |it: &Released| {
                 it.unresolved.is_some()
                     || holding.start() < it.before
-                    || holding.oldest < Some(it.cutoff)
+                    || (holding.oldest < Some(it.cutoff) && holding.eventless_at != Some(holding.next))
             };
             if released.iter().all(is_any) {
                 logs.push((log, released));
@@ -124,7 +126,7 @@ impl Expiry {
     pub(super) fn step(&mut self, reader: &LogsReader) -> bool {
         let store = &reader.archive;
         for (log, released) in self.logs.drain(self.logs.len().saturating_sub(STEP_LOGS)..) {
-            let mut looked_up = None;
+            let (mut looked_up, next) = (None, store.look(log, |holding| holding.next));
             let firsts = released.into_iter().map(|Released { mut before, unresolved, cutoff }| {
                 if let Some(position) = unresolved {
                     let offset = store.offset_at(log, position);
@@ -143,7 +145,8 @@ impl Expiry {
                 store.change(log, |holding| {
                     holding.removed_tail = tail;
                     holding.expire(start.min(holding.next));
-                    holding.oldest = oldest;
+                    holding.oldest = oldest.filter(|stamp| *stamp != ONLY_HOLES);
+                    holding.eventless_at = (oldest == Some(ONLY_HOLES)).then_some(next);
                     holding.looked_up = looked_up.or(holding.looked_up);
                 });
             }
@@ -195,7 +198,8 @@ fn first_since(
             start = start.max(reader.after_older(log, cutoff)?);
             from = from.max(start);
         } else if is_lacking || slice.events.is_empty() {
-            return Ok((start, None));
+            let has_only_holes = !is_lacking && start < from && slice.end.next <= from;
+            return Ok((start, has_only_holes.then_some(ONLY_HOLES)));
         }
     }
 }

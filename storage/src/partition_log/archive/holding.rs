@@ -64,6 +64,8 @@ pub(super) struct Holding {
     pub(super) lost: Vec<Range<u64>>,
     /// The stamp of the first event, if that is known.
     pub(super) oldest: Option<Stamp>,
+    /// Set if the log had only holes when it ended at this offset. Until it grows, nothing can expire.
+    pub(super) eventless_at: Option<u64>,
     pub(super) sample: Sample,
     /// See [`Self::known_offset_at`].
     pub(super) looked_up: Option<(Position, u64)>,

@@ -7,7 +7,7 @@
 //! - The index is written after the sync, so a file that matches its index needs no recovery.
 
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use starling_clock::Stamp;
 use starling_event::{LogId, SHORT_SPAN_MAX};
@@ -16,7 +16,7 @@ use starling_mutation::{self as mutation, Mutation};
 use super::record::{PART, REMOVED, decode, encode, stamp_in};
 use crate::log::{
     FRAME_RECORDS_TARGET, FrameHead, FrameRef, LogKind, Mark, Segment, SegmentHead, Use,
-    encode_frame, encode_segment_header, recover, segment_path, write_failed,
+    compressed, encode_frame, encode_segment_header, recover, segment_path, write_failed,
 };
 use crate::partition_log::archive_index::{self, SegmentIndex};
 use crate::partition_log::types::Logged;
@@ -34,6 +34,7 @@ const EMPTY_FRAME_OFFSETS: u64 = (FRAME_RECORDS_TARGET / 2) as u64;
 /// The records of such a frame, each after its length. Long holes are written and read in whole frames.
 static EMPTY_FRAME: [[u8; 2]; FRAME_RECORDS_TARGET / 2] =
     [[1, REMOVED[0]]; FRAME_RECORDS_TARGET / 2];
+static EMPTY_PAYLOAD: LazyLock<Vec<u8>> = LazyLock::new(|| compressed(EMPTY_FRAME.as_flattened()));
 /// The most that such a frame takes in a file.
 const EMPTY_FRAME_BYTES: u64 = 180;
 /// The most holes in a row that one read passes in whole frames.
@@ -171,20 +172,18 @@ impl Stored {
         let mut empty = from..from;
         'frames: loop {
             let at = frames.offset;
+            let is_inside = frames.number + EMPTY_FRAME_OFFSETS <= self.offsets.end;
+            if is_inside && frames.skip_if(&EMPTY_PAYLOAD) {
+                let room = (limit - events.len()).min(HOLES_MAX) as u64;
+                let end_max = empty.start + room * u64::from(SHORT_SPAN_MAX);
+                empty.end = (frames.number - 1).clamp(empty.end, end_max);
+                if empty.end == end_max {
+                    break;
+                }
+                continue;
+            }
             let frame = match frames.next_frame_in() {
                 Ok(Some(frame)) if frame.next() <= from + 1 => continue,
-                Ok(Some(frame))
-                    if frame.records == EMPTY_FRAME.as_flattened()
-                        && frame.next() <= self.offsets.end =>
-                {
-                    let room = (limit - events.len()).min(HOLES_MAX) as u64;
-                    let end_max = empty.start + room * u64::from(SHORT_SPAN_MAX);
-                    empty.end = end_max.min(frame.next() - 1);
-                    if empty.end == end_max {
-                        break;
-                    }
-                    continue;
-                }
                 Ok(Some(frame)) => frame.to_frame(),
                 Err(error) if empty.end == from => return Err(error),
                 Ok(None) | Err(_) => break,

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use serde_json::json;
-use starling_client::{Client, NodeId};
+use starling_client::{Client, GroupInfo, NodeId};
 use starling_core::keyspaces::{IndexSpec, KeyspaceSpec, is_internal};
 use starling_node::usage::{Kept, log_bytes};
 use starling_wire::{KeyspaceStage, KeyspaceState, StandbyPhase};
@@ -184,7 +184,7 @@ fn check_possible(
     }
 }
 
-/// The groups that have offsets in a keyspace, each with its number of members.
+/// The groups that read a keyspace or have offsets in it, each with its number of members.
 async fn groups_of(
     client: &Client,
     keyspace: &KeyspaceState,
@@ -192,8 +192,17 @@ async fn groups_of(
     let mut groups = Vec::new();
     for name in client.groups().await? {
         let group = client.group(name.as_str());
-        if group.offsets().await?.iter().any(|offset| offset.id == keyspace.id) {
-            groups.push((name, group.describe().await?.members.len() as u64));
+        let members = group.describe().await?.members;
+        // A member may not have committed yet. The topics of envelopes have a suffix.
+        let mut assigned = members.iter().filter_map(GroupInfo::partitions).flatten();
+        let is_read = |topic: &str| {
+            let suffix = topic.strip_prefix(keyspace.name.as_str());
+            matches!(suffix, Some("" | ".debezium" | ".typed"))
+        };
+        if assigned.any(|(topic, _)| is_read(&topic))
+            || group.offsets().await?.iter().any(|offset| offset.id == keyspace.id)
+        {
+            groups.push((name, members.len() as u64));
         }
     }
     Ok(groups)

@@ -8,6 +8,7 @@ use starling_client::{Change, ChangesEvent, QueueSetting, RequestId, Start};
 use super::{cluster_of, json, log, put};
 use crate::harness::cluster::fails;
 use crate::harness::{in_time, until};
+use crate::http_data::ask;
 use crate::queues::{errors, key_of, next, take};
 use crate::writers::Writers;
 
@@ -190,4 +191,27 @@ async fn the_default_keyspace_grows_and_a_killed_growth_is_repeated() {
     default.put("new", "value").await.unwrap();
     let (events, ends) = log(&client, "default", Start::Earliest).await;
     assert_eq!((events.len(), ends.offsets.len()), (101, 32));
+}
+
+#[tokio::test]
+async fn a_growth_waits_for_a_member_without_commits_but_not_for_an_idle_worker() {
+    let cluster = cluster_of(1);
+    cluster.succeeds("keyspace create orders -p 1");
+    let client = cluster.client().await;
+    let orders = client.keyspace("orders");
+    let mut member = orders.group("billing").manual_commits().join().await.unwrap();
+    orders.put("first", "").await.unwrap();
+    in_time(member.next()).await.unwrap();
+    let queue = orders.queue("mail");
+    next(&queue).await.acknowledge().await.unwrap();
+    fails(&cluster.run("keyspace grow orders -p 4"), 11, "group billing");
+    member.close().await.unwrap();
+
+    let waiting = tokio::spawn(async move { key_of(&next(&queue).await) });
+    let changes = "GET /v1/keyspaces/orders/changes?follow=false";
+    assert_eq!(ask(&cluster.nodes[&1], changes, &[], "").await.0, 200);
+    cluster.succeeds("keyspace grow orders -p 4");
+    assert_eq!(ask(&cluster.nodes[&1], &format!("{changes}&partition=3"), &[], "").await.0, 200);
+    orders.put("second", "").await.unwrap();
+    assert_eq!(waiting.await.unwrap(), "second");
 }

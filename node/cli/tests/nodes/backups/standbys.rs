@@ -212,6 +212,9 @@ async fn the_promotion_of_one_keyspace_leaves_the_others_followed() {
     old.succeeds(&format!("backup create {target}"));
     new.succeeds(&format!("backup promote {target} -k stock"));
     let _follower = in_background(&new, &format!("backup follow {target} --interval 50ms"));
+    until(async || 0 < standby_time(&client, "orders").await).await;
+    // Nor does a program that starts too early stop the follower.
+    new.succeeds("keyspace create orders");
     for _ in 0..3 {
         let before = standby_time(&client, "orders").await;
         old.succeeds(&format!("backup create {target}"));

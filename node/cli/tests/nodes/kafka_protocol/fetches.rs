@@ -105,3 +105,16 @@ async fn consumers_that_do_not_read_hold_up_nobody() {
         assert!(250_000 < consumer.take_frame().await.unwrap().len());
     }
 }
+
+#[tokio::test]
+async fn a_consumer_keeps_its_offset_when_its_keyspace_grows() {
+    let (rig, mut broker) = Rig::start(&[]).await;
+    let keyspace = rig.client().await.keyspace("t");
+    for key in 0..24 {
+        keyspace.put(key.to_string(), "").await.unwrap();
+    }
+    let before = super::topics::read(&mut broker, "t", 0, 0).await;
+    let scratch = tempfile::tempdir().unwrap();
+    super::topics::starling(&rig, &format!("keyspace grow t -p 4 --via {}", scratch.path().display()));
+    assert!(broker.fetch("t", 0, before[1].offset).await.is_ok());
+}

@@ -47,7 +47,7 @@ fn page_of(response: Response) -> Result<Page, WireError> {
 impl Context {
     /// The keyspace of a queue, unless it has been dropped.
     pub(super) fn keyspace_of(&self, queue: &QueueName) -> Result<Arc<Keyspace>, Refusal> {
-        self.kernel(|kernel| kernel.keyspace_with(KeyspaceId(queue.keyspace)))
+        self.kernel(|kernel| kernel.named_keyspace_with(KeyspaceId(queue.keyspace)))
     }
 
     /// Reads from the state table. If this node does not know that keyspace, it first sends

@@ -114,7 +114,7 @@ impl QueueOperation {
             }
             let mut wake_at = self.deadline;
             if let Some(calls) = &mut self.server_requests {
-                let keyspace = match context.kernel.keyspace_with(KeyspaceId(self.queue.keyspace)) {
+                let keyspace = match context.kernel.named_keyspace_with(KeyspaceId(self.queue.keyspace)) {
                     Ok(keyspace) => keyspace,
                     Err(refusal) => break Err(refusal.into()),
                 };

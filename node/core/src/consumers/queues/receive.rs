@@ -138,7 +138,7 @@ impl Receive {
     ) -> Result<(), Refusal> {
         let kernel = &*context.kernel;
         super::check_entry(kernel)?;
-        let keyspace = kernel.keyspace_with(KeyspaceId(self.queue.keyspace))?;
+        let keyspace = kernel.named_keyspace_with(KeyspaceId(self.queue.keyspace))?;
         let mut placed: BTreeMap<NodeId, Vec<u32>> = BTreeMap::new();
         for partition in 0..keyspace.partitions() {
             if let Some(node) = server_of(kernel, &keyspace, partition) {

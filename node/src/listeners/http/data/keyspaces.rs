@@ -158,7 +158,7 @@ fn check_alterable(
         || !before.has_had_partitions(wanted.partitions)
     {
         return conflict(
-            "partitions and conditional_only of a keyspace cannot change here, nor can topic, key_index, key_separator, and compacted of a topic",
+            "partitions and conditional_only of a keyspace cannot change here, nor can topic, key_index, key_separator, and compacted of a topic. For the first two, see `starling keyspace grow` and `starling keyspace alter`",
         );
     }
     if before.is_ordered() && !wanted.is_ordered() {

@@ -72,7 +72,8 @@ impl Topic {
                 partitioning = Some(found.partitioning(kafka.handle.snapshot().partitions));
                 view = View::of(&name, &found);
                 is_stored = found.is_topic() && view == View::Events;
-                if kafka.known.ids.borrow().get(&name).is_some_and(|before| *before != keyspace) {
+                let is_other = |id: &u64| *id != keyspace && !found.has_grown_from(KeyspaceId(*id));
+                if kafka.known.ids.borrow().get(&name).is_some_and(is_other) {
                     let ahead = parts.iter_mut().filter(|part| part.from > 0);
                     ahead.for_each(|part| part.error = Code::OffsetOutOfRange);
                 }
