@@ -125,7 +125,7 @@ def test_a_refusal_names_its_step_and_changes_nothing(client, tables):
 def test_a_transaction_that_cannot_work_says_why(client, create, tables):
     one = tables[0]
     for steps, why in [
-        ([step("put", one, "a", ""), step("put", create(client), "a", "")], "conditional-only"),
+        ([step("put", one, "a", ""), step("put", create(client), "a", "")], "make it ordered"),
         ([step("put", one, "a", ""), step("read", one, "a")], "key"),
         ([step("put", one, "a", ""), step("check", one, "b")], "condition"),
         ([step("put", one, "a", "", if_absent=True, if_revision=1)], "one condition"),
@@ -135,6 +135,24 @@ def test_a_transaction_that_cannot_work_says_why(client, create, tables):
         with pytest.raises(Refused, match=why):
             transact(client, *steps)
     assert list(one.scan()) == []
+
+
+def test_a_keyspace_becomes_ordered_and_then_read_only(client, create):
+    table = create(client)
+    table.put("a", "plain")
+    client.alter_keyspace(table.name, ordered=True)
+    transact(client, step("check", table, "a", if_exists=True), step("put", table, "b", "together"))
+    table.put("b", "alone")
+    assert table.get("b").revision == 1
+
+    client.alter_keyspace(table.name, read_only=True)
+    for write in (lambda: table.put("c", ""), lambda: transact(client, step("delete", table, "a"))):
+        with pytest.raises(Refused) as refused:
+            write()
+        assert refused.value.code == "ReadOnly"
+    client.alter_keyspace(table.name, read_only=False)
+    table.delete("a")
+    assert [it.key for it in table.scan()] == ["b"]
 
 
 def test_consumers_see_which_events_belong_together_and_no_lock(client, tables):

@@ -19,9 +19,9 @@ mod shared;
 #[cfg(test)]
 pub(crate) use frame::FRAME_LAYOUT;
 pub(crate) use frame::encode_frame;
-pub(crate) use frame::{compressed, 
+pub(crate) use frame::{
     FRAME_HEADER_SIZE, FRAME_RECORDS_TARGET, FrameHead, FrameRef, Packing, Record, Stretch,
-    pack_frame,
+    compressed, pack_frame,
 };
 #[cfg(feature = "fuzzing")]
 pub(crate) use frame::{decode_frame, find_proof};

@@ -263,7 +263,11 @@ impl<'a> Follower<'a> {
                 continue;
             }
             // A name that was taken after its standby began is in the way only of the promotion.
-            if live.is_some() && standby.is_none() && name != DEFAULT_KEYSPACE && !self.selection.replace {
+            if live.is_some()
+                && standby.is_none()
+                && name != DEFAULT_KEYSPACE
+                && !self.selection.replace
+            {
                 return Err(in_use(name));
             }
             let continued = standby.filter(|it| self.continues(feed, chain, it));

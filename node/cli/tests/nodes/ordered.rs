@@ -4,7 +4,7 @@ use serde_json::Value;
 use starling_client::{Start, TransactionError};
 
 use crate::backups::{cluster_of, log};
-use crate::harness::cluster::fails;
+use crate::harness::cluster::{Cluster, fails};
 use crate::harness::{in_time, until};
 use crate::http_data::{ask, refused};
 use crate::http_semantics::start;
@@ -30,7 +30,12 @@ async fn a_busy_keyspace_becomes_ordered_and_then_read_only() {
     let (events, ends) = log(&client, "orders", Start::Earliest).await;
     writers.refused().await.assert_are(events.values());
 
-    for write in ["put -k orders k v", "del -k orders sale", "append -k orders stream event", "republish -k orders"] {
+    for write in [
+        "put -k orders k v",
+        "del -k orders sale",
+        "append -k orders stream event",
+        "republish -k orders",
+    ] {
         fails(&cluster.run(write), 13, "read-only");
     }
     fails(&cluster.run("erase -k orders sale --yes"), 13, "read-only");
@@ -107,4 +112,19 @@ async fn http_sets_both_and_names_the_refusal() {
     assert_eq!(refused(&node, &format!("PUT {route}"), &[], r#"{"ordered":false}"#).await.0, 409);
     assert_eq!(set(r#"{"read_only":false}"#).await, (true, false));
     assert_eq!(ask(&node, &put, &[], "v").await.0 / 100, 2);
+}
+
+#[test]
+fn format_5_has_no_seals_and_no_standbys() {
+    let cluster = Cluster::start(&["--set", "cluster.format_max=5"]);
+    cluster.succeeds("keyspace create orders");
+    for command in [
+        "keyspace create stock --ordered",
+        "keyspace alter orders --read-only",
+        "keyspace grow orders -p 32",
+    ] {
+        // The format might rise, so the client tries until its time is over.
+        fails(&cluster.run(&format!("{command} --timeout 3s")), 11, "needs data format 6");
+    }
+    cluster.succeeds("put -k orders key value");
 }

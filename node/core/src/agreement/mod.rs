@@ -54,7 +54,7 @@ pub(crate) use install::bound_registers;
 use install::{Decided, Waiter};
 use last_value::LastValue;
 use proposal::{Proposal, ProposalOutput};
-pub(crate) use requests::latest_time_ms;
+pub(crate) use requests::{latest_time_ms, restores_before};
 use task::{PendingChange, ProposalWork, ServedVote, Task};
 pub(crate) use voter::Voter;
 

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use starling_clock::HybridTime;
 use starling_storage::KeyspaceId;
 use starling_wire::{
     Header, KeyspaceInfo, KeyspaceOption, KeyspaceSettings, KeyspaceStep, Layout, Request, Response,
@@ -91,6 +92,14 @@ fn states(kernel: &Kernel) -> Result<Response, Refusal> {
 /// No event that this node has seen is stamped after this.
 pub(crate) fn latest_time_ms(kernel: &Kernel) -> u64 {
     kernel.time.clock.last().physical_ms().max(kernel.time.known_ms(kernel.now))
+}
+
+/// The time before which the events of a restore must be stamped; `None` for any other keyspace.
+pub(crate) fn restores_before(kernel: &Kernel, keyspace: &Keyspace) -> Option<HybridTime> {
+    let began = keyspace.import.filter(|_| keyspace.is_restoring())?.began;
+    // A standby takes events that are newer than itself, but none that are ahead of the cluster.
+    let now_ms = keyspace.lifecycle.standby.map_or(0, |_| latest_time_ms(kernel));
+    Some(began.max(HybridTime::new(now_ms.min(HybridTime::PHYSICAL_MS_MAX), 0)))
 }
 
 fn change_of(kernel: &Kernel, request: Request) -> Result<Change, Refusal> {

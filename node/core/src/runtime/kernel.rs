@@ -436,7 +436,8 @@ impl Kernel {
     /// the client is told to try again.
     pub(crate) fn named_keyspace_with(&self, id: KeyspaceId) -> Result<Arc<Keyspace>, Refusal> {
         let has_grown = || self.keyspaces.iter().any(|keyspace| keyspace.has_grown_from(id));
-        self.keyspace_with(id).map_err(|refusal| if has_grown() { Refusal::Growing } else { refusal })
+        self.keyspace_with(id)
+            .map_err(|refusal| if has_grown() { Refusal::Growing } else { refusal })
     }
 
     /// The refusal for a keyspace that does not exist, unless this node may only have missed it.

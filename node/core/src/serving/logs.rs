@@ -12,7 +12,7 @@ use starling_storage::{Event, FloorRequest, LogAnswer, LogRequest};
 use starling_wire::codec::{Blob, List};
 
 use super::Sender;
-use crate::admin::backups::restores_before;
+use crate::agreement::restores_before;
 use crate::base::limits::{LOG_ANSWERS_BYTES_MAX, LOG_REQUESTS_MAX, PEER_EVENTS_MAX};
 use crate::logs::cuts::Cuts;
 use crate::logs::log_link::{NO_ANSWER_WANTED, ask_storage, log_answers};

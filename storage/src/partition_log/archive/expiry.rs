@@ -111,7 +111,8 @@ impl Expiry {
             let is_any = |it: &Released| {
                 it.unresolved.is_some()
                     || holding.start() < it.before
-                    || (holding.oldest < Some(it.cutoff) && holding.eventless_at != Some(holding.next))
+                    || (holding.oldest < Some(it.cutoff)
+                        && holding.eventless_at != Some(holding.next))
             };
             if released.iter().all(is_any) {
                 logs.push((log, released));

@@ -115,6 +115,9 @@ async fn a_consumer_keeps_its_offset_when_its_keyspace_grows() {
     }
     let before = super::topics::read(&mut broker, "t", 0, 0).await;
     let scratch = tempfile::tempdir().unwrap();
-    super::topics::starling(&rig, &format!("keyspace grow t -p 4 --via {}", scratch.path().display()));
+    super::topics::starling(
+        &rig,
+        &format!("keyspace grow t -p 4 --via {}", scratch.path().display()),
+    );
     assert!(broker.fetch("t", 0, before[1].offset).await.is_ok());
 }

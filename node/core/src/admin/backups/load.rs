@@ -21,7 +21,7 @@ use starling_storage::{
 };
 use starling_wire::{BackupResponse, Row, WireMarks};
 
-use crate::agreement::check_ready;
+use crate::agreement::{check_ready, restores_before};
 use crate::base::error::Refusal;
 use crate::base::limits::OFFSET_MAX;
 use crate::keyspaces::Keyspace;
@@ -196,7 +196,7 @@ impl Load {
 /// Checks that this node may restore a page with this many events into the keyspace. Returns the
 /// time before which they must be stamped.
 fn check(kernel: &Kernel, keyspace: &Keyspace, events: usize) -> Result<HybridTime, Refusal> {
-    let before = super::restores_before(kernel, keyspace).ok_or(Refusal::NotImporting)?;
+    let before = restores_before(kernel, keyspace).ok_or(Refusal::NotImporting)?;
     if CUT_EVENTS_MAX < events {
         return Err(Refusal::OutOfBounds("a page of a restore has at most 4,096 events"));
     }

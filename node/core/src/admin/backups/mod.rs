@@ -12,11 +12,11 @@ mod load;
 pub(crate) mod standbys;
 mod versions;
 
-use starling_clock::{HybridTime, NodeId};
+use starling_clock::NodeId;
 use starling_storage::{KeyspaceId, LogId};
 use starling_wire::{BackupRequest, BackupResponse, Header, Request, Response};
 
-use crate::agreement::{Agreement, latest_time_ms, nodes_for_keyspaces};
+use crate::agreement::{Agreement, nodes_for_keyspaces};
 use crate::base::error::Refusal;
 use crate::base::limits::{BACKUP_PAGES_MAX, KEYSPACES_MAX};
 use crate::base::types::Client;
@@ -221,14 +221,6 @@ fn begin(kernel: &Kernel, spec: KeyspaceSpec, source: u64, until_ms: u64) -> Lif
     let keeps_record_keys = spec.kind.is_topic() && kernel.features().has_restored_record_keys();
     let (spec, disks) = (Box::new(spec), kernel.storing_disks());
     LifecycleStep::Restore { spec, source, disks, until_ms, keeps_record_keys }
-}
-
-/// The time before which the events of a restore must be stamped; `None` for any other keyspace.
-pub(crate) fn restores_before(kernel: &Kernel, keyspace: &Keyspace) -> Option<HybridTime> {
-    let began = keyspace.import.filter(|_| keyspace.is_restoring())?.began;
-    // A standby takes events that are newer than itself, but none that are ahead of the cluster.
-    let now_ms = keyspace.lifecycle.standby.map_or(0, |_| latest_time_ms(kernel));
-    Some(began.max(HybridTime::new(now_ms.min(HybridTime::PHYSICAL_MS_MAX), 0)))
 }
 
 /// Checks that the disks that a restore has filled are still there.

@@ -114,10 +114,11 @@ impl QueueOperation {
             }
             let mut wake_at = self.deadline;
             if let Some(calls) = &mut self.server_requests {
-                let keyspace = match context.kernel.named_keyspace_with(KeyspaceId(self.queue.keyspace)) {
-                    Ok(keyspace) => keyspace,
-                    Err(refusal) => break Err(refusal.into()),
-                };
+                let keyspace =
+                    match context.kernel.named_keyspace_with(KeyspaceId(self.queue.keyspace)) {
+                        Ok(keyspace) => keyspace,
+                        Err(refusal) => break Err(refusal.into()),
+                    };
                 let Some(resend_at) = calls.send(context, link, &keyspace, &self.queue) else {
                     // `HandlerCall::Servers` is always alone in its round.
                     self.task.deliver(0, HandlerReply::Servers(calls.take_answers().collect()));
