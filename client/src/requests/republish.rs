@@ -115,7 +115,7 @@ impl Republish {
                     Err(ClientError::Conflict { .. }) => done.skipped += 1,
                     Err(error) if error.violation().is_some() => done.misfits += 1,
                     Err(error) if is_too_large(&error) && !error.is_read_only() => {
-                        done.too_large += 1
+                        done.too_large += 1;
                     }
                     Err(error) => return Err(error),
                 }
