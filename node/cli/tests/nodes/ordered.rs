@@ -76,7 +76,7 @@ async fn values_of_a_read_only_keyspace_expire_once_it_is_writable() {
     tokio::time::sleep(std::time::Duration::from_millis(1500)).await;
     assert_eq!(events().await, before);
     in_time(client.set_keyspace_read_only("sessions", false)).await.unwrap();
-    until(async || events().await == 3).await;
+    Box::pin(until(async || events().await == 3)).await;
 }
 
 #[tokio::test]

@@ -170,7 +170,7 @@ async fn retention_keeps_a_standby_small() {
     old.succeeds(&format!("backup create {target}"));
     new.succeeds(&format!("backup promote {target}"));
     let client = new.client().await;
-    until(async || log(&client, "orders", Start::Earliest).await.0.is_empty()).await;
+    Box::pin(until(async || log(&client, "orders", Start::Earliest).await.0.is_empty())).await;
     assert_eq!(new.succeeds("--json scan -k orders"), old.succeeds("--json scan -k orders"));
 }
 

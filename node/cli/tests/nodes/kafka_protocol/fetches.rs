@@ -113,7 +113,7 @@ async fn a_consumer_keeps_its_offset_when_its_keyspace_grows() {
     for key in 0..24 {
         keyspace.put(key.to_string(), "").await.unwrap();
     }
-    let before = super::topics::read(&mut broker, "t", 0, 0).await;
+    let before = read(&mut broker, "t", 0, 0).await;
     let scratch = tempfile::tempdir().unwrap();
     super::topics::starling(
         &rig,
