@@ -12,8 +12,18 @@ const EXCUSED_MANY: u64 = 1_000;
 /// Only clients of real processes record what this checker needs.
 const NOT_SIMULATED: &str = "consumers";
 /// These checkers have subjects only in trials, or in runs with their keyspaces.
-const OPTIONAL: [&str; 9] =
-    ["topics", "expiry", "indexes", "erasure", "sink", "due", "queues", "transactions", "progress"];
+const OPTIONAL: [&str; 10] = [
+    "topics",
+    "expiry",
+    "indexes",
+    "erasure",
+    "sink",
+    "due",
+    "queues",
+    "transactions",
+    "seals",
+    "progress",
+];
 
 /// Why the contract does not hold a node to something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -150,9 +150,9 @@ impl Rig {
         });
     }
 
-    fn heal_all_but(&mut self, absent: Option<u64>) {
+    fn heal(&mut self) {
         self.script.heal();
-        for id in self.script.nodes().filter(|id| Some(*id) != absent) {
+        for id in self.script.nodes() {
             if !self.script.is_up(id) {
                 self.script.start(id);
             }
@@ -163,7 +163,7 @@ impl Rig {
     fn finish(mut self) -> History {
         self.seal_within(SEAL_MS.0);
         self.script.deliver_stalled();
-        self.heal_all_but(None);
+        self.heal();
         self.seal_within(SEAL_MS.1);
         assert!(self.has_ended, "the seal never ends");
         self.run_ms(HEALED_MS);
@@ -179,23 +179,24 @@ impl Rig {
 }
 
 /// Clients write at all levels while nodes crash and lose their links, before and during the seal.
-/// In every other run, a node that is down all the while has the only hint of a write.
+/// In every other run, a node that hears no poll all the while has the only hint of a write.
 pub(super) fn seal_amid_faults(seed: u64) -> History {
     let (mut rig, mut random) = (Rig::new(seed), ChaCha8Rng::seed_from_u64(seed));
-    let absent = (seed % 2 == 1).then_some(rig.outsider);
-    if let Some(id) = absent {
+    let deaf = (seed % 2 == 1).then_some(rig.outsider);
+    if let Some(id) = deaf {
         rig.stall_writes();
         rig.put(id, Level::Any, None);
         rig.run_ms(WRITE_TIMEOUT_MS.into());
-        rig.script.crash(id);
-        rig.script.lose_stalled();
+        rig.script.stall(move |_, to, message| {
+            to == id && matches!(message, Some(PeerMessage::SealPoll(_)))
+        });
     }
     let sealing_from = random.random_range(20..60);
     for turn in 0..60 {
         let id = random.random_range(1..=5);
         let running = rig.script.nodes().filter(|id| rig.script.is_up(*id)).count();
         match random.random_range(0..16) {
-            _ if Some(id) == absent => {}
+            _ if Some(id) == deaf => {}
             _ if !rig.script.is_up(id) => rig.script.start(id),
             0 if 3 < running => rig.script.crash(id),
             1 => rig.script.isolate(id),
@@ -210,7 +211,7 @@ pub(super) fn seal_amid_faults(seed: u64) -> History {
         }
         rig.run_ms(random.random_range(1..60));
     }
-    rig.heal_all_but(absent);
+    rig.heal();
     rig.seal_within(HEALED_MS);
     rig.finish()
 }
