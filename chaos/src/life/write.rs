@@ -29,11 +29,16 @@ const WAVE_BYTES: usize = 192 << 10;
 /// Events of an append.
 const APPENDED: usize = 3;
 
+fn key_of(number: u32) -> Bytes {
+    format!("k{number}").into()
+}
+
 impl Space {
-    /// Writes a few small records to every partition.
+    /// Writes a few small records to every partition that one of its keys belongs to.
     pub(super) async fn touch(&mut self, access: &Access) -> Outcome {
+        let used: BTreeSet<u32> = (0..self.keys).map(|it| self.partition_of(&key_of(it))).collect();
         let (mut keys, mut reached) = (BTreeSet::new(), BTreeSet::new());
-        while reached.len() < self.definition.partitions() as usize {
+        while reached.len() < used.len() {
             let key = self.draw_key();
             reached.insert(self.partition_of(&key));
             keys.insert(key);
@@ -91,7 +96,7 @@ impl Space {
     }
 
     pub(super) fn draw_key(&mut self) -> Bytes {
-        format!("k{}", self.random.random_range(0..self.keys)).into()
+        key_of(self.random.random_range(0..self.keys))
     }
 
     /// Whether this is a topic that the library writes too, and in which it must find the key's

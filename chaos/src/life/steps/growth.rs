@@ -13,7 +13,7 @@ use super::super::wait::insist;
 use super::super::{bank, shop};
 use super::write;
 
-/// Keyspaces stop growing at this many partitions, because each of them must get some of the few keys.
+/// Keyspaces stop growing at this many partitions, because they have few keys.
 const PARTITIONS_MAX: u32 = 8;
 
 impl Life<'_> {
