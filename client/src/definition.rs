@@ -180,7 +180,7 @@ impl KeyspaceDefinition {
         self.is_read_only
     }
 
-    /// The keyspaces whose logs this one continues, if it has grown or was promoted after a loss.
+    /// The keyspaces whose logs this one continues, if it has grown or was a standby.
     #[doc(hidden)] // for nodes and the command line
     pub fn ancestors(&self) -> &[Ancestor] {
         &self.ancestors

@@ -131,7 +131,7 @@ pub enum Guarantee {
     Transactions,
     /// G30: a value is a job at its due time, unless its key was written again.
     Due,
-    /// G32: a seal leaves no earlier write outside the logs.
+    /// G32: once a keyspace is read-only or ordered, its logs have all earlier writes.
     Seal,
     /// G1: all home replicas have everything in the end.
     Convergence,

@@ -47,7 +47,8 @@ use preview::Preview;
 const CLOSE: Duration = Duration::from_secs(1);
 /// The most rounds while the keyspace serves. Under heavy load, a round may never be that short.
 const ROUNDS_MAX: u32 = 8;
-/// How often the last round is repeated because the keyspace's settings have changed during it.
+/// The most rounds of copying once writes have stopped. Nodes refuse the switch if the keyspace's
+/// settings have changed since the last backup, and then another round is needed.
 const LAST_ROUNDS_MAX: u32 = 3;
 /// The number of the series in a scratch target. Users' backups begin at 1, and so are never taken
 /// for scratch and deleted.

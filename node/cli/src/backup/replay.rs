@@ -38,7 +38,7 @@ const CHILDREN: usize = 4;
 /// about a byte for each hundred of them, and their holes fit into one page.
 const LOST_OFFSETS: u64 = 1 << 24;
 
-/// The restore of a keyspace's partitions.
+/// What is needed to copy the partitions of one keyspace from a backup into a hidden keyspace.
 #[derive(Clone, Copy)]
 pub(super) struct Replay<'a> {
     pub(super) client: &'a Client,

@@ -1,4 +1,4 @@
-//! The settings with which a keyspace is restored, if it gets more partitions or may have lost events.
+//! The settings with which a keyspace is restored, if it gets more partitions or is a standby.
 
 use bytes::Bytes;
 use starling_core::keyspaces::KeyspaceSpec;

@@ -383,7 +383,8 @@ impl<'a> Follower<'a> {
         Ok(times)
     }
 
-    /// Begins a standby if need be, and gives it the newest settings and erasures.
+    /// Creates the task's standby unless an existing one is continued, and sends the standby the settings
+    /// and the erasures that it lacks.
     async fn prepare(
         &mut self,
         feed: &Feed<'_>,

@@ -97,7 +97,7 @@ impl Seals {
         self.is_due |= self.poll_timeout().is_some_and(|at| at <= now);
     }
 
-    /// The conductor asks this node to do a duty.
+    /// Notes a poll, by which the node that conducts a seal asks this node to do its next duty.
     pub(crate) fn handle_poll(&mut self, from: NodeId, poll: SealPoll) {
         let keyspace = KeyspaceId(poll.keyspace);
         if self.stages.contains_key(&keyspace) {
@@ -206,7 +206,8 @@ impl Seals {
     }
 }
 
-/// Whether this node can take part in a seal. It cannot while the ring changes, because logs then move.
+/// Whether this node can take part in a seal: it is healthy, and no change of the ring is moving logs
+/// between replicas.
 fn is_ready(kernel: &Kernel) -> bool {
     kernel.is_sound() && kernel.cluster.phase() == RingPhase::Stable
 }

@@ -2,7 +2,8 @@
 //!
 //! Kafka's protocol does not mark retries. So any numbered batch that meets a new schema, or a keyspace
 //! that has become read-only or conditional-only, may be in the log already. A recall sends *probes*:
-//! records with a condition that never holds, which a cut can only find or not find.
+//! records with a condition that never holds. They are never written, and only report whether the log
+//! already has the record.
 //!
 //! Invariant: a batch is refused only if the logs have none of its records.
 
