@@ -305,8 +305,8 @@ impl Server {
         spawn_local(Arc::clone(context.handle.memory()).watch());
         let timer = spawn_local(driver.clone().run_timer());
         let certificates = spawn_local(certificates.watch(driver.clone()));
-        let storage = driver.clone().run_storage_answers();
-        tokio::pin!(storage);
+        // In a task of its own, so that its many wake-ups poll none of the futures below.
+        let mut storage = spawn_local(driver.clone().run_storage_answers());
         let endpoint = driver.config().endpoint.clone();
         let graceful = async {
             let ended = tokio::select! {
@@ -327,11 +327,15 @@ impl Server {
         };
         let ended = tokio::select! {
             biased;
-            () = &mut storage => Err(NodeError::StorageThreadLost),
+            lost = &mut storage => match lost.map_err(tokio::task::JoinError::try_into_panic) {
+                Err(Ok(panic)) => std::panic::resume_unwind(panic),
+                _ => Err(NodeError::StorageThreadLost),
+            },
             ended = graceful => ended,
             error = announced => Err(error),
             why = driver.ended() => Err(why),
         };
+        storage.abort();
         timer.abort();
         users.abort();
         logins.abort();

@@ -19,6 +19,8 @@ pub(super) enum Event {
         input: Box<Input>,
     },
     PeerGone(usize),
+    /// The core gets the inputs that its node has gathered.
+    Batch,
     Commit,
     Committed(Vec<(Ticket, StorageAnswer)>),
     Read(Ticket, Box<StorageRequest>),
@@ -98,6 +100,7 @@ impl Event {
             Self::TransactionClientsAct => 43,
             Self::IndexClientsAct => 48,
             Self::IndexTasks(_) => 45,
+            Self::Batch => 49,
         }
     }
 
@@ -184,6 +187,7 @@ pub(super) fn describe(event: &Event) -> String {
         Event::Input(input) => format!("{input:?}"),
         Event::Arrival { from, input, .. } => format!("from n{}: {input:?}", from + 1),
         Event::PeerGone(peer) => format!("n{} is gone", peer + 1),
+        Event::Batch => "handles its gathered inputs".to_owned(),
         Event::Commit => "commit".to_owned(),
         Event::Committed(answers) => format!("committed {answers:?}"),
         Event::Read(ticket, request) => format!("read {ticket:?} {request:?}"),

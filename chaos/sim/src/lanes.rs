@@ -87,7 +87,7 @@ impl World {
 
     pub(super) fn committed(&mut self, node: usize, answers: Vec<(Ticket, StorageAnswer)>) {
         for (ticket, answer) in answers {
-            self.feed(node, Box::new(Input::StorageDone { ticket, answer }));
+            self.feed(node, Input::StorageDone { ticket, answer });
             if self.nodes[node].running.is_none() {
                 return;
             }

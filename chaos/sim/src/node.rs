@@ -169,6 +169,9 @@ pub(super) struct Node {
     pub(super) cursor: Option<ChangesCursor>,
 }
 
+/// How long a third of the processes wait for further routine inputs, in microseconds.
+const GATHER_US: u64 = 500;
+
 /// A running process of a node.
 pub(super) struct Running {
     pub(super) core: Core,
@@ -198,6 +201,10 @@ pub(super) struct Running {
     pub(super) jobs_ended: Vec<Job>,
     /// The helper thread has a step scheduled.
     pub(super) stepping: bool,
+    /// How long it waits for further routine inputs, as a node does whose thread is busy with other work.
+    pub(super) gathers_us: u64,
+    /// The routine inputs that the core will get as one batch.
+    pub(super) gathered: Vec<Input>,
     /// The core's thread is busy until then.
     pub(super) core_until_us: u64,
     pub(super) changes_end: u64,
@@ -231,6 +238,8 @@ impl Running {
             jobs: VecDeque::new(),
             jobs_ended: Vec::new(),
             stepping: false,
+            gathers_us: 0,
+            gathered: Vec::new(),
             core_until_us: 0,
             changes_end,
             timer_us: None,
@@ -383,7 +392,10 @@ impl Node {
             error => BootError::Lost(error.to_string()),
         })?;
         core.observe_recovered(storage.recovered_stamp());
-        Ok(Running::new(core, storage, seed))
+        // Scripts count messages and microseconds, so their nodes gather inputs only if they are told to.
+        let gathers = self.inbox.is_none() && (seed >> 9).is_multiple_of(3);
+        let gathers_us = if gathers { GATHER_US } else { 0 };
+        Ok(Running { gathers_us, ..Running::new(core, storage, seed) })
     }
 }
 

@@ -44,23 +44,55 @@ const READ_US: u64 = 15;
 const CODEC_EVERY: u64 = 8;
 
 impl World {
-    /// Gives the core an input and carries out its outputs.
+    /// Gives the core an input and carries out its outputs. A node that gathers inputs does so a little later.
     pub(super) fn input(&mut self, node: usize, input: Box<Input>) {
-        self.feed(node, input);
+        let Some(running) = self.nodes[node].running.as_mut() else { return };
+        if 0 < running.gathers_us && input.is_routine() {
+            let (is_first, after_us) = (running.gathered.is_empty(), running.gathers_us);
+            running.gathered.push(*input);
+            if is_first {
+                self.at_life(after_us, node, Event::Batch);
+            }
+            return;
+        }
+        if !running.gathered.is_empty() {
+            self.carry_out(node);
+        }
+        self.feed(node, *input);
         self.carry_out(node);
     }
 
-    /// Gives the core an input.
-    pub(super) fn feed(&mut self, node: usize, input: Box<Input>) {
-        self.watch_input(node, &input);
-        if let Input::StorageDone { answer: StorageAnswer::Changes { changes, .. }, .. } = &*input {
-            self.note_withheld(node, changes);
+    /// Gives the core an input. Routine inputs reach it together, before any other input or output.
+    pub(super) fn feed(&mut self, node: usize, input: Input) {
+        if !input.is_routine() {
+            self.feed_gathered(node);
+            self.feed_batch(node, vec![input]);
+        } else if let Some(running) = self.nodes[node].running.as_mut() {
+            running.gathered.push(input);
+        }
+    }
+
+    fn feed_gathered(&mut self, node: usize) {
+        let Some(running) = self.nodes[node].running.as_mut() else { return };
+        if !running.gathered.is_empty() {
+            let inputs = std::mem::take(&mut running.gathered);
+            self.feed_batch(node, inputs);
+        }
+    }
+
+    fn feed_batch(&mut self, node: usize, inputs: Vec<Input>) {
+        for input in &inputs {
+            self.watch_input(node, input);
+            if let Input::StorageDone { answer: StorageAnswer::Changes { changes, .. }, .. } = input
+            {
+                self.note_withheld(node, changes);
+            }
         }
         let now = self.now(node);
-        let cost_us = INPUT_US * self.nodes[node].slow;
+        let cost_us = INPUT_US * self.nodes[node].slow * inputs.len() as u64;
         let Some(running) = self.nodes[node].running.as_mut() else { return };
         running.core_until_us = running.core_until_us.max(now.mono.0) + cost_us;
-        if let Err(message) = guard(|| running.core.handle(now, *input)) {
+        if let Err(message) = guard(|| running.core.handle_all(now, inputs)) {
             self.panicked(node, message);
         }
         self.note_ring(node);
@@ -68,6 +100,7 @@ impl World {
 
     /// Carries out the core's outputs.
     pub(super) fn carry_out(&mut self, node: usize) {
+        self.feed_gathered(node);
         while let Some(running) = self.nodes[node].running.as_mut()
             && let Some(output) = running.core.poll_output()
         {

@@ -433,6 +433,7 @@ impl World {
                     self.input(node, Box::new(Input::PeerDisconnected { peer }));
                 }
             }
+            Event::Batch => self.carry_out(node),
             Event::Commit => self.commit(node),
             Event::Committed(answers) => self.committed(node, answers),
             Event::Read(ticket, request) => self.read(node, ticket, *request),

@@ -266,6 +266,7 @@ impl Outbox {
 /// The writer's task.
 async fn write_all(shared: Arc<Shared>, connection: Connection, mut stream: SendStream) {
     let mut small = Vec::new();
+    let mut lost = std::pin::pin!(connection.closed());
     loop {
         let (large, closed) = {
             let mut state = shared.state();
@@ -297,7 +298,7 @@ async fn write_all(shared: Arc<Shared>, connection: Connection, mut stream: Send
             tokio::select! {
                 biased;
                 () = shared.work.notified() => {}
-                _ = connection.closed() => {
+                _ = &mut lost => {
                     shared.close();
                     return;
                 }

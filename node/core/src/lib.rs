@@ -16,8 +16,8 @@
 //! knows all subsystems and routes inputs to them. The modules form layers, which
 //! `docs/internals/architecture.md` lists.
 //!
-//! To drive the core: call [`Core::handle`] once, carry out the outputs of [`Core::poll_output`] in
-//! order until it returns `None`, then send [`Input::Timeout`] no later than
+//! To drive the core: call [`Core::handle_all`] with the inputs that have arrived, carry out the outputs of
+//! [`Core::poll_output`] in order until it returns `None`, then send [`Input::Timeout`] no later than
 //! [`Core::poll_timeout`].
 
 mod admin;

@@ -22,6 +22,8 @@ struct State<T> {
     items: Vec<T>,
     closed: bool,
     nudged: bool,
+    /// The number of receivers that sleep. Without one, a sender spares the system call that wakes it.
+    sleepers: usize,
 }
 
 /// The result of [`Mailbox::take`].
@@ -37,7 +39,8 @@ pub(super) enum Taken {
 
 impl<T> Mailbox<T> {
     pub(super) fn new() -> Self {
-        let state = Mutex::new(State { items: Vec::new(), closed: false, nudged: false });
+        let state =
+            Mutex::new(State { items: Vec::new(), closed: false, nudged: false, sleepers: 0 });
         Self { state, wake: Condvar::new() }
     }
 
@@ -47,10 +50,10 @@ impl<T> Mailbox<T> {
             return;
         }
         let mut state = self.state();
-        let was_empty = state.items.is_empty();
+        let must_wake = state.items.is_empty() && 0 < state.sleepers;
         state.items.append(items);
         drop(state);
-        if was_empty {
+        if must_wake {
             self.wake.notify_one();
         }
     }
@@ -73,6 +76,7 @@ impl<T> Mailbox<T> {
         let mut state = self.state();
         let nothing =
             |state: &mut State<T>| state.items.is_empty() && !state.closed && !state.nudged;
+        state.sleepers += 1;
         state = match timeout {
             None => self.wake.wait_while(state, nothing).expect("nobody panics with this lock"),
             Some(Duration::ZERO) => state,
@@ -81,6 +85,7 @@ impl<T> Mailbox<T> {
                 waited.expect("nobody panics with this lock").0
             }
         };
+        state.sleepers -= 1;
         state.nudged = false;
         if !state.items.is_empty() {
             items.append(&mut state.items);

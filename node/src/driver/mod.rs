@@ -272,19 +272,18 @@ impl Driver {
             return;
         }
         let now = self.clock.now();
+        let next_output = || self.state.borrow_mut().core.poll_output();
         loop {
-            let output = {
+            {
                 let mut state = self.state.borrow_mut();
                 let State { core, inputs, .. } = &mut *state;
-                for input in inputs.drain(..) {
-                    core.handle(now, input);
-                }
-                core.poll_output()
-            };
-            match output {
-                Some(output) => self.carry_out(output),
-                None if self.state.borrow().inputs.is_empty() => break,
-                None => {}
+                core.handle_all(now, inputs.drain(..));
+            }
+            while let Some(output) = next_output() {
+                self.carry_out(output);
+            }
+            if self.state.borrow().inputs.is_empty() {
+                break;
             }
         }
         let mut state = self.state.borrow_mut();

@@ -16,7 +16,7 @@ use crate::io::CloseCode;
 use starling_core::peer::HelloError;
 
 impl Driver {
-    /// Called only while the core is drained: a message that cannot be sent is its next input.
+    /// Called only while the core is drained: a message that cannot be sent is among its next inputs.
     pub(super) fn send_to_peer(&self, to: NodeId, message: PeerMessage) {
         let mut state = self.state.borrow_mut();
         let sent = match state.peers.get(&to).and_then(Links::preferred) {

@@ -5,8 +5,7 @@
 //! - Every request counts from when it is made until its answer.
 //! - The queue refuses nothing. While it has no room, nothing more is read from clients and peers.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use starling_core::storage::{Lane, StorageRequest};
 use starling_core::types::Ticket;
@@ -23,10 +22,10 @@ pub(super) struct StorageQueue {
     writes: Vec<Ticketed>,
     points: Vec<Ticketed>,
     ranges: Vec<Ticketed>,
-    /// Requests whose answers nobody waits for share a ticket: their answers come in the order of
-    /// the requests.
-    weights: BTreeMap<Ticket, VecDeque<usize>>,
-    requests: usize,
+    /// The weight of each unanswered request, by its ticket and its serial number. Requests whose answers
+    /// nobody waits for share a ticket: their answers come in the order of the requests.
+    weights: BTreeMap<(Ticket, u64), usize>,
+    last_serial: u64,
     bytes: usize,
     /// Most bytes in unanswered requests while there is room.
     bytes_max: usize,
@@ -41,8 +40,8 @@ impl StorageQueue {
     pub(super) fn push(&mut self, ticket: Ticket, request: StorageRequest) {
         let bytes = weight(&request);
         self.bytes += bytes;
-        self.requests += 1;
-        self.weights.entry(ticket).or_default().push_back(bytes);
+        self.last_serial += 1;
+        self.weights.insert((ticket, self.last_serial), bytes);
         let lane = match request.lane() {
             Lane::Write => &mut self.writes,
             Lane::Point => &mut self.points,
@@ -60,19 +59,14 @@ impl StorageQueue {
 
     /// Releases the memory that was counted for an answered request.
     pub(super) fn handle_answer(&mut self, ticket: Ticket) {
-        let Entry::Occupied(mut weights) = self.weights.entry(ticket) else {
-            unreachable!("storage answers what it was asked");
-        };
-        self.bytes -= weights.get_mut().pop_front().expect("an entry has one at least");
-        if weights.get().is_empty() {
-            weights.remove();
-        }
-        self.requests -= 1;
+        let oldest = self.weights.extract_if((ticket, 0)..=(ticket, u64::MAX), |_, _| true).next();
+        let (_, bytes) = oldest.expect("storage answers what it was asked");
+        self.bytes -= bytes;
     }
 
     /// Whether more requests may be made.
     pub(super) fn has_room(&self) -> bool {
-        self.requests < REQUESTS_MAX && self.bytes < self.bytes_max
+        self.weights.len() < REQUESTS_MAX && self.bytes < self.bytes_max
     }
 }
 

@@ -271,6 +271,12 @@ impl Script {
         Pending(number)
     }
 
+    /// Makes a node wait this many microseconds for further routine inputs, which its core then gets as one batch.
+    pub fn gather_inputs(&mut self, id: u64, gathers_us: u64) {
+        let node = self.index(id);
+        self.world.running(node).gathers_us = gathers_us;
+    }
+
     /// Lets time pass until the answer arrives.
     ///
     /// # Panics

@@ -5,8 +5,9 @@
 //!
 //! - An answer finds its operation by the number of its request, which names its table.
 //! - A subsystem calls only those in lower layers. What others must learn is an output, which is
-//!   carried to them here before the input ends.
+//!   carried to them here before the next input that is not routine (`batches.rs`).
 
+mod batches;
 mod degradation;
 mod epochs;
 mod peers;
@@ -18,7 +19,7 @@ mod turns;
 
 use starling_clock::NodeId;
 
-use crate::base::types::{Client, Input, Instant, Now, Output, Ticket};
+use crate::base::types::{Client, Input, Instant, Output, Ticket};
 use crate::clock::instant::earlier;
 use crate::clock::stamps::tell_storage;
 use crate::local::storage::StorageAnswer;
@@ -35,10 +36,9 @@ pub use snapshot::{Member, MemberState, Snapshot};
 pub use subsystems::Core;
 
 impl Core {
-    /// Handles one input that came at `now`, whose monotonic part never goes back.
-    pub fn handle(&mut self, now: Now, input: Input) {
+    /// Passes an input to its subsystem.
+    fn route(&mut self, input: Input) {
         let kernel = &mut self.kernel;
-        kernel.now = Now { mono: now.mono.max(kernel.now.mono), wall_ms: now.wall_ms };
         match input {
             Input::Request { connection, id, header, request } => {
                 self.handle_request(Client::new(connection, id), header, request);
@@ -87,8 +87,6 @@ impl Core {
             Input::Timeout => self.handle_timeout(),
             Input::Stop => self.handle_stop(),
         }
-        self.settle();
-        self.check_subsystems();
     }
 
     /// When [`Input::Timeout`] is next due.
@@ -114,8 +112,14 @@ impl Core {
             let is_of_log = self.link.operations.owns(operation_of(ticket.0));
             self.kernel.storage_health.note_failure(self.kernel.now.mono, failure, is_of_log);
         }
-        if let StorageAnswer::Applied(outcomes) = &answer {
-            self.cuts.pace.note_outcomes(&self.kernel, outcomes);
+        match &answer {
+            StorageAnswer::Applied(outcomes) => {
+                self.cuts.pace.note_outcomes(&self.kernel, outcomes)
+            }
+            StorageAnswer::PartlyApplied(results) => {
+                self.cuts.pace.note_outcomes(&self.kernel, results.iter().flatten());
+            }
+            _ => {}
         }
         if matches!(answer, StorageAnswer::Erasures(..))
             || self.erasing.calls.owns(operation_of(ticket.0))

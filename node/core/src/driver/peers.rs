@@ -41,6 +41,9 @@ impl Core {
             ),
             PeerMessage::LogsDone { op, awaited, answers } => {
                 self.cuts.pace.demand.note_flag(kernel, awaited);
+                if awaited {
+                    self.link.handle_consumer(kernel.now.mono, from);
+                }
                 (op, Reply::Logs(answers.0))
             }
             PeerMessage::Judged { op, answer } => (op, Reply::Condition(answer)),

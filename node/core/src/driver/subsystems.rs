@@ -61,11 +61,13 @@ subsystems! {
     link: LogLink = LogLink::new(ids) => {
         tables: [operations],
         turn: core.drive_link(),
+        timer: core.link.poll_timeout(),
+        timeout: core.link.handle_timeout(core.kernel.now.mono),
     }
     backfill: Backfill = Backfill::default() => {}
     serving_logs: ServingLogs = ServingLogs::new(ids) => {
         tables: [operations],
-        turn: core.serving_logs.drive(&mut core.kernel, &mut core.cuts),
+        turn: core.serving_logs.drive(&mut core.kernel, &mut core.cuts, &core.subscriptions),
     }
     cuts: Cuts = Cuts::new(&kernel.limits) => {
         pending: core.cuts.has_outputs(),
@@ -96,7 +98,7 @@ subsystems! {
         check: core.backups.invariants(&core.kernel),
     }
     writes: Writes = Writes::new(ids) => {
-        tables: [puts, lookups, imports, searches, ordered],
+        tables: [puts, bundles.operations, lookups, imports, searches, ordered],
         pending: core.cuts.has_verdicts() || core.cuts.may_offer(&core.kernel),
         turn: {
             core.writes.drive(&mut core.kernel, &mut core.stamps, &mut core.handoff, &mut core.cuts);

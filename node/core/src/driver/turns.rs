@@ -87,6 +87,7 @@ impl Core {
         while let Some(output) = self.cuts.poll_output() {
             match output {
                 CutsOutput::Ask(requester, request) => self.link.ask(requester, request),
+                CutsOutput::Defer(decision) => self.link.defer(kernel.now.mono, decision),
                 CutsOutput::Grew(log, position) => {
                     self.subscriptions.handle_log_grew(kernel, log, position);
                     self.queues.handle_log_grew(kernel, log, position.next);

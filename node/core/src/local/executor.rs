@@ -255,6 +255,9 @@ impl Writer {
                     for pending in together {
                         match self.commit_together(&[&mut *pending]) {
                             Ok(outcomes) => pending.settle(outcomes),
+                            Err(error) if pending.is_bundle() && !affects_whole_commit(&error) => {
+                                pending.answer = Some(self.commit_each(&pending.request));
+                            }
                             Err(error) => {
                                 let failure = self.failure(&error);
                                 pending.answer = Some(StorageAnswer::Failed(failure));
@@ -267,12 +270,26 @@ impl Writer {
         }
     }
 
+    /// Commits the writes of a request one by one, so that damage fails only those that run into it.
+    fn commit_each(&mut self, request: &StorageRequest) -> StorageAnswer {
+        let mut writes = Vec::new();
+        put_writes(request, &mut writes);
+        let mut results = Vec::with_capacity(writes.len());
+        for write in writes {
+            let committed = self.storage.commit(vec![write], sync_of([request]), self.age_ms);
+            match committed.map_err(|error| self.failure(&error)) {
+                Ok(outcomes) => results.extend(outcomes.into_iter().map(Ok)),
+                Err(StorageFailure::Poisoned) => {
+                    return StorageAnswer::Failed(StorageFailure::Poisoned);
+                }
+                Err(failure) => results.push(Err(failure)),
+            }
+        }
+        StorageAnswer::PartlyApplied(results)
+    }
+
     fn commit_together(&mut self, together: &[&mut Pending]) -> Result<Vec<Outcome>, Error> {
-        let sync = |pending: &&mut Pending| match &pending.request {
-            StorageRequest::Apply { sync, .. } | StorageRequest::Hint { sync, .. } => *sync,
-            _ => false,
-        };
-        let sync = if together.iter().any(sync) { Sync::Now } else { Sync::Later };
+        let sync = sync_of(together.iter().map(|pending| &pending.request));
         let count = together.iter().map(|pending| pending.writes).sum();
         let mut writes = Vec::with_capacity(count);
         for pending in together {
@@ -526,6 +543,15 @@ impl Pending {
         }
     }
 
+    /// Whether the request has the direct writes of several clients.
+    fn is_bundle(&self) -> bool {
+        1 < self.writes
+            && matches!(
+                self.request,
+                StorageRequest::Apply { mode: Mode::Direct | Mode::Again, .. }
+            )
+    }
+
     /// Whether the request adds data, which takes disk space for as long as it is kept.
     fn grows(&self) -> bool {
         matches!(self.request, StorageRequest::Apply { .. } | StorageRequest::Hint { .. })
@@ -618,6 +644,15 @@ fn count_writes(request: &StorageRequest) -> usize {
         StorageRequest::HintsDelivered { .. } | StorageRequest::Meta { .. } => 1,
         _ => 0,
     }
+}
+
+/// When the commit of these requests must be synced.
+fn sync_of<'a>(requests: impl IntoIterator<Item = &'a StorageRequest>) -> Sync {
+    let needs_sync = |request: &StorageRequest| match request {
+        StorageRequest::Apply { sync, .. } | StorageRequest::Hint { sync, .. } => *sync,
+        _ => false,
+    };
+    if requests.into_iter().any(needs_sync) { Sync::Now } else { Sync::Later }
 }
 
 /// Adds the writes of a request.

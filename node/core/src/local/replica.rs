@@ -253,6 +253,7 @@ impl From<StorageAnswer> for ReplicaAnswer {
             ) => Self::Declined(Declined::Overloaded),
             StorageAnswer::Failed(StorageFailure::Invalid)
             | StorageAnswer::Applied(_)
+            | StorageAnswer::PartlyApplied(_)
             | StorageAnswer::Done
             | StorageAnswer::Changes { .. }
             | StorageAnswer::ChangesGap { .. }

@@ -426,6 +426,8 @@ impl StorageRequest {
 pub enum StorageAnswer {
     /// To `Apply`: one outcome per event.
     Applied(Vec<Outcome>),
+    /// To `Apply` with the direct writes of several clients, of which storage could not take all.
+    PartlyApplied(Vec<Result<Outcome, StorageFailure>>),
     /// The request was carried out.
     Done,
     /// To `Get`.

@@ -10,6 +10,8 @@
 //! - Events that accompany a request are applied before it. The events of a decided cut become
 //!   hints if the replica does not confirm them.
 
+mod deferred;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use starling_clock::{NodeId, Stamp};
@@ -29,6 +31,7 @@ use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::Kernel;
 use crate::runtime::operations::{Next, OperationIds, Operations, RequestPurpose};
 use crate::runtime::work::{Mismatch, PeerEvent, Replied, Reply, Work};
+use deferred::Deferred;
 
 /// The `op` of a message that needs no answer. An answer does no harm, because no request has this number.
 pub(crate) const NO_ANSWER_WANTED: u64 = 0;
@@ -120,6 +123,7 @@ pub(crate) struct Local {
 pub(crate) struct LogLink {
     pub(crate) operations: Operations<Message>,
     outbox: BTreeMap<NodeId, Vec<(Requester, ReplicaRequest)>>,
+    deferred: Deferred,
     answers: VecDeque<Answered>,
 }
 
@@ -144,12 +148,52 @@ pub(crate) struct Message {
 impl LogLink {
     pub(crate) fn new(ids: &mut OperationIds) -> Self {
         let operations = Operations::new(ids);
-        Self { operations, outbox: BTreeMap::new(), answers: VecDeque::new() }
+        Self {
+            operations,
+            outbox: BTreeMap::new(),
+            deferred: Deferred::default(),
+            answers: VecDeque::new(),
+        }
     }
 
     /// Queues a request until [`Self::flush`].
     pub(crate) fn ask(&mut self, requester: Requester, request: ReplicaRequest) {
+        self.release(request.to);
         self.outbox.entry(request.to).or_default().push((requester, request));
+    }
+
+    /// Sends the decision on a cut of plain writes with the next message to its replica. It leaves at once if a
+    /// consumer there waits for it.
+    pub(crate) fn defer(&mut self, now: Instant, decision: ReplicaRequest) {
+        if self.deferred.has_consumer(now, decision.to) || self.outbox.contains_key(&decision.to) {
+            self.ask(Requester::Nobody, decision);
+        } else {
+            self.deferred.push(now, decision);
+        }
+    }
+
+    /// Handles a replica's report that a consumer there waits for a log that this node has asked about.
+    pub(crate) fn handle_consumer(&mut self, now: Instant, replica: NodeId) {
+        self.deferred.note_consumer(now, replica);
+        self.release(replica);
+    }
+
+    /// When the next deferred decision must leave.
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
+        self.deferred.next_due().map(|(at, _)| at)
+    }
+
+    pub(crate) fn handle_timeout(&mut self, now: Instant) {
+        while let Some((_, replica)) = self.deferred.next_due().filter(|(at, _)| *at <= now) {
+            self.release(replica);
+        }
+    }
+
+    /// Queues the deferred decisions for a replica.
+    fn release(&mut self, replica: NodeId) {
+        for decision in self.deferred.take(replica) {
+            self.outbox.entry(replica).or_default().push((Requester::Nobody, decision));
+        }
     }
 
     /// Packs the queued requests into messages, ready to be driven. Returns whether there were any.

@@ -164,6 +164,12 @@ struct Slot<W> {
     /// `None` while the operation is driven and after its end.
     operation: Option<Box<Operation<W>>>,
     timer: Option<Instant>,
+    /// The operation waits to be driven.
+    is_ready: bool,
+}
+
+impl<W> Slot<W> {
+    const EMPTY: Self = Self { operation: None, timer: None, is_ready: false };
 }
 
 /// Everything in flight.
@@ -200,6 +206,7 @@ impl<W> Operations<W> {
     }
 
     /// Whether this id is in the table's range.
+    #[inline]
     pub(crate) fn owns(&self, id: u64) -> bool {
         id >> COUNT_BITS == self.next >> COUNT_BITS
     }
@@ -209,8 +216,16 @@ impl<W> Operations<W> {
         let id = self.next;
         self.next += 1;
         self.keep(Box::new(Operation { id, work, requests: OpenRequests::default() }), None);
-        self.ready.push_back(id);
+        self.tell(id);
         id
+    }
+
+    /// As [`Self::launch`], for an operation whose first request the caller sends. Returns the number of
+    /// that request.
+    pub(crate) fn launch_asking(&mut self, work: W, to: NodeId, purpose: RequestPurpose) -> u64 {
+        let id = self.launch(work);
+        let operation = self.slot_mut(id).and_then(|slot| slot.operation.as_mut());
+        operation.expect("it was just launched").requests.open(id, to, purpose)
     }
 
     /// Takes out the next ready operation, to drive it.
@@ -231,8 +246,14 @@ impl<W> Operations<W> {
     }
 
     /// Whether [`Self::next_ready`] may return an operation.
+    #[inline]
     pub(crate) fn has_ready(&self) -> bool {
         !self.ready.is_empty()
+    }
+
+    /// Whether this operation waits to be driven.
+    pub(crate) fn is_ready(&self, id: u64) -> bool {
+        self.slot(id).is_some_and(|slot| slot.is_ready)
     }
 
     /// The machines of all operations. Linear: for rare events only.
@@ -250,7 +271,9 @@ impl<W> Operations<W> {
     pub(crate) fn tell(&mut self, id: u64) -> Option<&mut W> {
         self.slot(id)?.operation.as_ref()?;
         self.ready.push_back(id);
-        self.slot_mut(id)?.operation.as_mut().map(|operation| &mut operation.work)
+        let slot = self.slot_mut(id)?;
+        slot.is_ready = true;
+        slot.operation.as_mut().map(|operation| &mut operation.work)
     }
 
     /// Calls `tell` on every operation; those for which it returns `true` become ready. Linear: for
@@ -259,18 +282,22 @@ impl<W> Operations<W> {
         let old = self.old.iter_mut().map(|(&id, slot)| (id, slot));
         for (id, slot) in old.chain((self.first..).zip(&mut self.recent)) {
             if slot.operation.as_mut().is_some_and(|operation| tell(operation)) {
+                slot.is_ready = true;
                 self.ready.push_back(id);
             }
         }
     }
 
     /// The number of operations, except those being driven.
+    #[inline]
     pub(crate) fn len(&self) -> usize {
         self.count
     }
 
     fn take(&mut self, id: u64) -> Option<Box<Operation<W>>> {
-        let operation = self.slot_mut(id)?.operation.take()?;
+        let slot = self.slot_mut(id)?;
+        slot.is_ready = false;
+        let operation = slot.operation.take()?;
         self.count -= 1;
         Some(operation)
     }
@@ -300,7 +327,7 @@ impl<W> Operations<W> {
             self.make_slot();
         }
         if id < self.first {
-            self.old.entry(id).or_insert(Slot { operation: None, timer: None });
+            self.old.entry(id).or_insert(Slot::EMPTY);
         }
         let slot = self.slot_mut(id).expect("it was made just now");
         assert!(slot.operation.is_none(), "an operation is kept once");
@@ -341,6 +368,7 @@ impl<W> Operations<W> {
     }
 
     /// When the next timer expires.
+    #[inline]
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         self.timers.peek().map(|&Reverse((at, _))| at)
     }
@@ -370,7 +398,7 @@ impl<W> Operations<W> {
             }
             self.first += 1;
         }
-        self.recent.push_back(Slot { operation: None, timer: None });
+        self.recent.push_back(Slot::EMPTY);
     }
 
     fn is_armed(&self, at: Instant, id: u64) -> bool {

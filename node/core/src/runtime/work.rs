@@ -43,6 +43,9 @@ impl Reply {
         match (purpose, self) {
             (RequestPurpose::Write(_), Self::Storage(answer)) => Self::Outcomes(match answer {
                 StorageAnswer::Applied(outcomes) => outcomes.into_iter().map(outcome).collect(),
+                StorageAnswer::PartlyApplied(results) => {
+                    results.into_iter().map(|it| it.map_or_else(failed_outcome, outcome)).collect()
+                }
                 StorageAnswer::Failed(failure) => vec![failed_outcome(failure)],
                 _ => vec![WriteOutcome::Invalid],
             }),
@@ -146,6 +149,8 @@ pub(crate) trait Table {
         from: NodeId,
         reply: Reply,
     ) -> Result<(), Mismatch>;
+    /// See [`Operations::is_ready`].
+    fn is_ready(&self, id: u64) -> bool;
     /// Wakes the operations whose timers have expired.
     fn wake(&mut self, kernel: &Kernel);
     /// See [`Work::handle_peer`].
@@ -168,6 +173,10 @@ impl<W: Work> Table for Operations<W> {
     ) -> Result<(), Mismatch> {
         let Some((work, purpose)) = self.answered(op, from) else { return Ok(()) };
         work.handle_reply(kernel, Replied { from, purpose, reply: reply.like_a_peer(purpose) })
+    }
+
+    fn is_ready(&self, id: u64) -> bool {
+        Self::is_ready(self, id)
     }
 
     fn wake(&mut self, kernel: &Kernel) {

@@ -14,6 +14,7 @@ use starling_wire::codec::{Blob, List};
 use super::Sender;
 use crate::agreement::restores_before;
 use crate::base::limits::{LOG_ANSWERS_BYTES_MAX, LOG_REQUESTS_MAX, PEER_EVENTS_MAX};
+use crate::consumers::changes::Subscriptions;
 use crate::logs::cuts::Cuts;
 use crate::logs::log_link::{NO_ANSWER_WANTED, ask_storage, log_answers};
 use crate::logs::tombstones;
@@ -129,8 +130,15 @@ impl ServingLogs {
     }
 
     /// Drives the operations that are ready.
-    pub(crate) fn drive(&mut self, kernel: &mut Kernel, cuts: &mut Cuts) {
-        drive_ready!(self.operations, kernel, |context, served| drive(context, served, cuts));
+    pub(crate) fn drive(
+        &mut self,
+        kernel: &mut Kernel,
+        cuts: &mut Cuts,
+        subscriptions: &Subscriptions,
+    ) {
+        drive_ready!(self.operations, kernel, |context, served| {
+            drive(context, served, cuts, subscriptions)
+        });
     }
 }
 
@@ -158,7 +166,12 @@ fn may_serve(
     }
 }
 
-fn drive(context: &mut OperationContext<'_>, served: &mut ServedLogs, cuts: &mut Cuts) -> Next {
+fn drive(
+    context: &mut OperationContext<'_>,
+    served: &mut ServedLogs,
+    cuts: &mut Cuts,
+    subscriptions: &Subscriptions,
+) -> Next {
     if served.is_outdated {
         return super::end_outdated(context.kernel, served.from);
     }
@@ -188,7 +201,13 @@ fn drive(context: &mut OperationContext<'_>, served: &mut ServedLogs, cuts: &mut
         replies.push(if fits { reply } else { LogReply::Refused });
     }
     if served.op != NO_ANSWER_WANTED {
-        let (op, awaited) = (served.op, local.is_awaited);
+        let op = served.op;
+        let awaited = if kernel.features().has_awaited_keyspaces() {
+            let mut logs = served.requests.iter().filter_map(LogRequest::log);
+            logs.any(|log| subscriptions.is_followed(log))
+        } else {
+            local.is_awaited
+        };
         kernel.send(served.from, PeerMessage::LogsDone { op, awaited, answers: replies.into() });
     }
     kernel.served(served.from);

@@ -420,6 +420,11 @@ impl Subscriptions {
         }
     }
 
+    /// Whether a subscription waits for this log.
+    pub(crate) fn is_followed(&self, log: LogId) -> bool {
+        self.followers.of(log).next().is_some()
+    }
+
     /// The logs that at least one subscription waits for.
     pub(crate) fn followed_logs(&self) -> BTreeSet<LogId> {
         self.followers.all.iter().map(|(log, _)| *log).collect()

@@ -39,6 +39,8 @@ const TRIES_MAX: u32 = 3;
 #[derive(Debug)]
 pub(crate) enum CutsOutput {
     Ask(Requester, ReplicaRequest),
+    /// The decision on an offered cut of plain writes, which may wait for the next message to its replica.
+    Defer(ReplicaRequest),
     /// The log grew here, or is complete up to a later stamp.
     Grew(LogId, LogPosition),
     /// A replica needs this event of an ordered write as a hint.
@@ -491,8 +493,13 @@ impl LogState {
     fn drain_attempt(&mut self, cx: &mut Context<'_>) {
         let Activity::Proposing(attempt) = &mut self.activity else { return };
         while let Some(request) = attempt.poll_output() {
-            let is_awaited = attempt.awaits_answer(&request);
-            cx.ask(if is_awaited { Requester::Proposer } else { Requester::Nobody }, request);
+            if attempt.awaits_answer(&request) {
+                cx.ask(Requester::Proposer, request);
+            } else if attempt.is_offer() {
+                cx.outputs.push_back(CutsOutput::Defer(request));
+            } else {
+                cx.ask(Requester::Nobody, request);
+            }
         }
         if attempt.may_answer() || mutation::is(Mutation::AnswerUndecided) {
             self.queue.settle(attempt, cx.dequeued);

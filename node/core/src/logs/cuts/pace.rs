@@ -76,7 +76,11 @@ impl Pace {
     }
 
     /// Adapts the lag to how many of the writes that storage has just answered came too late.
-    pub(crate) fn note_outcomes(&mut self, kernel: &Kernel, outcomes: &[Outcome]) {
+    pub(crate) fn note_outcomes<'a>(
+        &mut self,
+        kernel: &Kernel,
+        outcomes: impl IntoIterator<Item = &'a Outcome>,
+    ) {
         let now = kernel.now.mono;
         let mut applied = 0;
         let mut late = 0;

@@ -12,6 +12,7 @@
 
 mod across;
 pub(crate) mod append;
+mod bundles;
 pub(crate) mod deadlines;
 mod dedup;
 mod due_times;
@@ -46,6 +47,7 @@ use crate::requests::reads::reader::Reading;
 use crate::runtime::context::{OperationContext, drive_ready};
 use crate::runtime::kernel::{Kernel, check_key};
 use crate::runtime::operations::{Next, OperationIds, Operations};
+use bundles::Bundles;
 use dedup::{Dedup, Repeated, Repeater, Subject};
 use latency::Latency;
 use lookup::{Retry, continue_retry};
@@ -70,6 +72,7 @@ pub(crate) struct WriteRequest {
 #[derive(Debug)]
 pub(crate) struct Writes {
     pub(crate) puts: Operations<PutWork>,
+    pub(crate) bundles: Bundles,
     pub(crate) lookups: Operations<Reading<Retry>>,
     pub(crate) searches: Operations<Reading<Search>>,
     pub(crate) ordered: Operations<OrderedWork>,
@@ -106,6 +109,7 @@ impl Writes {
     pub(crate) fn new(ids: &mut OperationIds) -> Self {
         Self {
             puts: Operations::new(ids),
+            bundles: Bundles::new(ids),
             lookups: Operations::new(ids),
             searches: Operations::new(ids),
             ordered: Operations::new(ids),
@@ -304,9 +308,20 @@ impl Writes {
         while let Some((retry, found)) = Reading::next_ended(&mut self.lookups, kernel) {
             continue_retry(self, kernel, retry, found);
         }
-        drive_ready!(self.puts, kernel, |context, work| {
-            self.drive_put(context, work, stamps, handoff, cuts)
-        });
+        // Puts are driven after each bundle, so that none gets two outcomes in a row.
+        loop {
+            drive_ready!(self.puts, kernel, |context, work| {
+                self.drive_put(context, work, stamps, handoff, cuts)
+            });
+            self.bundles.send(kernel, cuts);
+            let is_awaited = |request, to| self.puts.is_open(request, to);
+            let Some(bundle) = self.bundles.next_ended(kernel, is_awaited) else { break };
+            for (from, request, outcome) in bundle.outcomes() {
+                if let Some((work, purpose)) = self.puts.answered(request, from) {
+                    work.handle_outcome(from, purpose, outcome);
+                }
+            }
+        }
         drive_ready!(self.imports, kernel, |context, batch| import::drive(self, context, batch));
         ordered::drive_all(self, kernel, stamps, cuts);
     }
@@ -317,9 +332,9 @@ impl Writes {
         work: &mut PutWork,
         stamps: &mut Stamps,
         handoff: &mut Handoff,
-        cuts: &mut Cuts,
+        cuts: &Cuts,
     ) -> Next {
-        if let Some(result) = work.drive(context, stamps, handoff, cuts) {
+        if let Some(result) = work.drive(context, stamps, handoff, cuts, &mut self.bundles) {
             self.finish(context.kernel, work.job, &result);
         }
         let done = work.put.is_done();
