@@ -109,6 +109,9 @@ pub enum NodeError {
     /// A storage thread panicked. Acknowledged writes are in the log.
     #[error("a storage thread crashed: restart the node, and report what it logged")]
     StorageThreadLost,
+    /// The core or its driver panicked. Acknowledged writes are in the log.
+    #[error("the node has hit a bug and cannot go on: restart it, and report what it logged")]
+    CoreCrashed,
     /// Another process with the node's id has been running for longer, or uses the node's disk.
     #[error(
         "another process runs under this node's id, at {at} (node {peer} is connected to it), so this one has ended: give it an id and a data directory of its own, \
@@ -177,7 +180,7 @@ impl NodeError {
             | Self::Http { .. }
             | Self::Kafka { .. } => 4,
             Self::Tls(_) | Self::HttpTls(_) | Self::Transport(_) => 5,
-            Self::System(_) => 1,
+            Self::System(_) | Self::CoreCrashed => 1,
         }
     }
 }

@@ -15,6 +15,8 @@ mod join;
 mod logins;
 mod recovery;
 mod settings;
+#[cfg(test)]
+mod tests;
 mod users;
 
 use std::cell::RefCell;
@@ -327,10 +329,8 @@ impl Server {
         };
         let ended = tokio::select! {
             biased;
-            lost = &mut storage => match lost.map_err(tokio::task::JoinError::try_into_panic) {
-                Err(Ok(panic)) => std::panic::resume_unwind(panic),
-                _ => Err(NodeError::StorageThreadLost),
-            },
+            () = driver.crashed() => Err(NodeError::CoreCrashed),
+            _ = &mut storage => Err(NodeError::StorageThreadLost),
             ended = graceful => ended,
             error = announced => Err(error),
             why = driver.ended() => Err(why),

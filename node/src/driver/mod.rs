@@ -167,6 +167,20 @@ struct Signals {
     stopped: Notify,
     removed: Notify,
     ended: Notify,
+    /// A task has panicked while it fed the core.
+    crashed: Notify,
+}
+
+/// Reports a panic that happens while this guard exists. The runtime would end only the task that has
+/// panicked, and the node would stay up with a core that takes no more inputs.
+struct CrashGuard<'a>(&'a Signals);
+
+impl Drop for CrashGuard<'_> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.0.crashed.notify_one();
+        }
+    }
 }
 
 impl Driver {
@@ -271,6 +285,7 @@ impl Driver {
             // An outer call is already draining the core, and will feed these inputs.
             return;
         }
+        let _guard = CrashGuard(&self.signals);
         let now = self.clock.now();
         let next_output = || self.state.borrow_mut().core.poll_output();
         loop {
@@ -375,6 +390,11 @@ impl Driver {
     /// Waits until the core has finished everything.
     pub(crate) async fn stopped(&self) {
         self.signals.stopped.notified().await;
+    }
+
+    /// Waits until the core has panicked.
+    pub(crate) async fn crashed(&self) {
+        self.signals.crashed.notified().await;
     }
 
     /// Makes this process end.

@@ -39,7 +39,7 @@ pub(crate) fn follow_orders(world: &mut Script, node: u64) -> SubscriptionId {
     world.subscribe_logs(node, request)
 }
 
-fn received(world: &Script, subscription: SubscriptionId) -> usize {
+pub(crate) fn received(world: &Script, subscription: SubscriptionId) -> usize {
     let events = |item: &LogItem| match item {
         LogItem::Batches(batches) => batches.iter().map(|it| it.events.len()).sum(),
         _ => 0,

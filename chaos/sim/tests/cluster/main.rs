@@ -4,6 +4,7 @@
 //! `simulation.rs` tests random faults.
 
 mod appends;
+mod bundles;
 mod bystanders;
 mod clocks;
 mod conditional;
@@ -15,6 +16,7 @@ mod groups;
 mod keyspaces;
 mod logs;
 mod machines;
+mod offered_puts;
 mod past;
 mod placed_writes;
 mod producers;

@@ -118,8 +118,8 @@ fn a_copied_history_ends_where_retention_does() {
     assert_eq!(at(15, None, Some(80)), (Some(10), false));
 }
 
-#[test]
-fn damage_that_a_read_meets_is_in_the_report() {
+/// Storage whose key `k00` is in a damaged block of a table. Returns it with the path of that table.
+fn with_damaged_key() -> (Writer, String) {
     let disk = SimDisk::new(1);
     let mut tree = Config::default().tree;
     tree.block_cache_bytes = 0;
@@ -133,6 +133,23 @@ fn damage_that_a_read_meets_is_in_the_report() {
     let table = disk.list("tables").unwrap().into_iter().find(|name| name.len() == 22);
     let file = format!("tables/{}", table.unwrap());
     disk.flip_bit(&file, 20, 1);
+    (writer, file)
+}
+
+#[test]
+fn damage_fails_only_that_write_of_a_bundle_which_runs_into_it() {
+    let (mut writer, _) = with_damaged_key();
+    let bundle = apply(vec![event("new", 9, 1), event("k00", 4, 1), event("other", 9, 1)]);
+    let answer = execute(&mut writer, vec![bundle]).remove(0);
+    let StorageAnswer::PartlyApplied(results) = answer else { panic!("{answer:?}") };
+    let is_applied = |result: &Result<_, _>| matches!(result, Ok(Outcome::Applied { .. }));
+    assert!(is_applied(&results[0]) && is_applied(&results[2]), "{results:?}");
+    assert_eq!(results[1], Err(StorageFailure::Damaged));
+}
+
+#[test]
+fn damage_that_a_read_meets_is_in_the_report() {
+    let (mut writer, file) = with_damaged_key();
     let get = StorageRequest::Get {
         partition: 0,
         keyspace: KeyspaceId(7),

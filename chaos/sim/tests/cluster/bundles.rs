@@ -1,0 +1,100 @@
+//! Puts that reach a node together share its requests to the replicas, and nothing else.
+
+use std::ops::Range;
+
+use starling_core::peer::PeerMessage;
+use starling_sim::{Pending, Script};
+use starling_wire::{ErrorCode, Level, Response};
+
+use crate::support::{NOTICED_MS, check_changes, code, get, payload, put, write, written};
+
+/// Long enough for all requests that a test sends at once to arrive.
+const GATHER_US: u64 = 1_000;
+
+fn gathering(seed: u64) -> Script {
+    let mut world = Script::new(seed, 3);
+    world.gather_inputs(1, GATHER_US);
+    world
+}
+
+/// Sends node 1 a put for each of these keys, whose value is the key repeated `size` times.
+fn send_puts(world: &mut Script, keys: Range<u8>, size: usize, level: Level) -> Vec<Pending> {
+    let send = |key| {
+        let put = write("default", &[key], Some(&vec![key; size]), level);
+        world.send(1, world.header(2_000), put)
+    };
+    keys.map(send).collect()
+}
+
+fn messages_of_puts(keys: Range<u8>, size: usize) -> u64 {
+    let mut world = gathering(1);
+    // Cuts would add messages of their own.
+    world.stall(|_, _, message| matches!(message, Some(PeerMessage::Logs { .. })));
+    let before = world.messages().0;
+    for pending in send_puts(&mut world, keys, size, Level::All) {
+        assert_eq!(written(world.wait(pending)).2, 3);
+    }
+    world.messages().0 - before
+}
+
+#[test]
+fn fifty_small_puts_take_few_more_messages_than_one() {
+    let (one, fifty) = (messages_of_puts(0..1, 10), messages_of_puts(0..50, 10));
+    assert!(fifty <= one + 4, "{one} messages for one put, {fifty} for fifty");
+}
+
+#[test]
+fn large_puts_travel_alone() {
+    assert!(4 * 10 <= messages_of_puts(0..10, 16 << 10));
+}
+
+#[test]
+fn each_put_of_a_bundle_gets_the_outcome_of_its_own_event() {
+    let mut world = gathering(1);
+    // Only nodes 2 and 3 have this value, whose stamp is ahead of the clock of node 1.
+    let stall = world.stall(|_, to, _| to == 1);
+    let mut header = world.header(2_000);
+    header.observed = world.core(2).clock_last().plus_ms(100).packed();
+    let ahead = world.send(2, header, write("default", &[5], Some(b"ahead"), Level::Quorum));
+    let (ahead, ..) = written(world.wait(ahead));
+    world.lose_stalled();
+    world.deliver(stall);
+
+    let puts = send_puts(&mut world, 0..10, 1, Level::All);
+    let stamps: Vec<_> = puts.into_iter().map(|it| written(world.wait(it)).0).collect();
+    let restamped: Vec<_> = (0..10).filter(|key| ahead < stamps[*key]).collect();
+    assert_eq!(restamped, [5]);
+    assert_eq!(payload(get(&mut world, 3, &[5], Level::One, None)), [5]);
+}
+
+#[test]
+fn a_replica_that_misses_a_bundle_gets_each_event_as_a_hint() {
+    for seed in 1..5 {
+        let mut world = gathering(seed);
+        let idle = world.core(1).operations();
+        world.stall(|_, to, message| to == 3 && matches!(message, Some(PeerMessage::Write { .. })));
+        for pending in send_puts(&mut world, 0..20, 1, Level::Quorum) {
+            assert_eq!(written(world.wait(pending)).2, 2);
+        }
+        world.lose_stalled();
+        world.run_ms(2 * NOTICED_MS);
+        for key in 0..20 {
+            assert_eq!(payload(get(&mut world, 3, &[key], Level::One, None)), [key]);
+        }
+        check_changes(&world, 3);
+        // The bundle that was never answered has ended too.
+        world.run_until(|world| world.core(1).operations() <= idle);
+    }
+}
+
+#[test]
+fn no_put_of_a_bundle_counts_a_replica_that_has_not_answered() {
+    let mut world = gathering(1);
+    written(put(&mut world, 1, b"first", b"value", Level::All));
+    world.stall(|from, _, message| {
+        from == 3 && matches!(message, Some(PeerMessage::Written { .. }))
+    });
+    let answers = send_puts(&mut world, 0..20, 1, Level::All);
+    let answers: Vec<Response> = answers.into_iter().map(|it| world.wait(it)).collect();
+    assert!(answers.into_iter().all(|answer| code(answer) == ErrorCode::Timeout));
+}
