@@ -19,6 +19,8 @@ use super::plan::{FaultKind, Shape, WrongList};
 use super::world::{BEGIN_US, NOBODY, World};
 use crate::history::{Incident, IncidentKind};
 
+/// How long a third of the processes wait for further routine inputs, in microseconds.
+const GATHER_US: u64 = 500;
 /// A silent connection is closed after at most this long, in microseconds.
 const LINK_SILENT_US: u64 = 5_000_000;
 
@@ -393,6 +395,10 @@ impl World {
         match booted {
             Ok(()) => {
                 self.nodes[node].down_until_us = 0;
+                // Scripts count messages and microseconds, so their nodes gather only if they are told to.
+                if self.inbox.is_none() && (seed >> 9).is_multiple_of(3) {
+                    self.running(node).gathers_us = GATHER_US;
+                }
                 self.input(node, Box::new(Input::Timeout));
             }
             Err(BootError::Crashed) => self.crash(node),

@@ -21,7 +21,7 @@ use starling_core::format::{self, NodeFormats};
 use starling_core::limits::Limits;
 use starling_core::peer::Hello;
 use starling_core::storage::StorageRequest;
-use starling_core::types::{Now, Ticket};
+use starling_core::types::{Input, Now, Ticket};
 use starling_core::{Core, CoreConfig};
 use starling_gossip::GossipConfig;
 use starling_ring::{Epoch, Member};
@@ -168,9 +168,6 @@ pub(super) struct Node {
     /// Cursor of the consumer of its change log.
     pub(super) cursor: Option<ChangesCursor>,
 }
-
-/// How long a third of the processes wait for further routine inputs, in microseconds.
-const GATHER_US: u64 = 500;
 
 /// A running process of a node.
 pub(super) struct Running {
@@ -392,10 +389,7 @@ impl Node {
             error => BootError::Lost(error.to_string()),
         })?;
         core.observe_recovered(storage.recovered_stamp());
-        // Scripts count messages and microseconds, so their nodes gather inputs only if they are told to.
-        let gathers = self.inbox.is_none() && (seed >> 9).is_multiple_of(3);
-        let gathers_us = if gathers { GATHER_US } else { 0 };
-        Ok(Running { gathers_us, ..Running::new(core, storage, seed) })
+        Ok(Running::new(core, storage, seed))
     }
 }
 

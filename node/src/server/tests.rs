@@ -1,7 +1,7 @@
 //! A whole node in the test's thread, whose driver the test can reach.
 
 use starling_core::types::ConnectionId;
-use starling_wire::{Header, Request};
+use starling_wire::{Header, Request, RequestId};
 
 use super::*;
 
@@ -27,7 +27,9 @@ async fn a_panic_in_any_task_that_feeds_the_core_ends_the_node() {
 
     let local = LocalSet::new();
     // No listener has registered this request, so its answer breaks an invariant of the driver.
-    let (header, request) = (Header::default(), Request::Release);
+    let request = RequestId::default();
+    let header = Header { request, attempt: 0, timeout_ms: 1_000, epoch: 0, observed: 0, until: 0 };
+    let request = Request::Release;
     let unregistered = Input::Request { connection: ConnectionId(1), id: 99, header, request };
     local.spawn_local(async move { driver.feed(unregistered) });
     let certificates = CertificateFiles::new(files, node, &loaded);

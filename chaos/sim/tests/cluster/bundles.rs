@@ -64,7 +64,7 @@ fn each_put_of_a_bundle_gets_the_outcome_of_its_own_event() {
     let stamps: Vec<_> = puts.into_iter().map(|it| written(world.wait(it)).0).collect();
     let restamped: Vec<_> = (0..10).filter(|key| ahead < stamps[*key]).collect();
     assert_eq!(restamped, [5]);
-    assert_eq!(payload(get(&mut world, 3, &[5], Level::One, None)), [5]);
+    assert_eq!(payload(get(&mut world, 3, &[5], Level::One).unwrap()), [5]);
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn a_replica_that_misses_a_bundle_gets_each_event_as_a_hint() {
         world.lose_stalled();
         world.run_ms(2 * NOTICED_MS);
         for key in 0..20 {
-            assert_eq!(payload(get(&mut world, 3, &[key], Level::One, None)), [key]);
+            assert_eq!(payload(get(&mut world, 3, &[key], Level::One).unwrap()), [key]);
         }
         check_changes(&world, 3);
         // The bundle that was never answered has ended too.
