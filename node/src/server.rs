@@ -330,7 +330,9 @@ impl Server {
         let ended = tokio::select! {
             biased;
             () = driver.crashed() => Err(NodeError::CoreCrashed),
-            _ = &mut storage => Err(NodeError::StorageThreadLost),
+            ended = &mut storage => {
+                Err(if ended.is_ok() { NodeError::StorageThreadLost } else { NodeError::CoreCrashed })
+            }
             ended = graceful => ended,
             error = announced => Err(error),
             why = driver.ended() => Err(why),

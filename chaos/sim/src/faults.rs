@@ -19,7 +19,7 @@ use super::plan::{FaultKind, Shape, WrongList};
 use super::world::{BEGIN_US, NOBODY, World};
 use crate::history::{Incident, IncidentKind};
 
-/// How long a third of the processes wait for further routine inputs, in microseconds.
+/// How long a third of the processes wait for further batchable inputs, in microseconds.
 const GATHER_US: u64 = 500;
 /// A silent connection is closed after at most this long, in microseconds.
 const LINK_SILENT_US: u64 = 5_000_000;

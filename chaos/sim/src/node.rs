@@ -198,9 +198,9 @@ pub(super) struct Running {
     pub(super) jobs_ended: Vec<Job>,
     /// The helper thread has a step scheduled.
     pub(super) stepping: bool,
-    /// How long it waits for further routine inputs, as a node does whose thread is busy with other work.
+    /// How long it waits for further batchable inputs, as a node does whose thread is busy with other work.
     pub(super) gathers_us: u64,
-    /// The routine inputs that the core will get as one batch.
+    /// The batchable inputs that the core will get as one batch.
     pub(super) gathered: Vec<Input>,
     /// The core's thread is busy until then.
     pub(super) core_until_us: u64,

@@ -47,7 +47,7 @@ impl World {
     /// Gives the core an input and carries out its outputs. A node that gathers inputs does so a little later.
     pub(super) fn input(&mut self, node: usize, input: Box<Input>) {
         let Some(running) = self.nodes[node].running.as_mut() else { return };
-        if 0 < running.gathers_us && input.is_routine() {
+        if 0 < running.gathers_us && input.is_batchable() {
             let (is_first, after_us) = (running.gathered.is_empty(), running.gathers_us);
             running.gathered.push(*input);
             if is_first {
@@ -62,9 +62,9 @@ impl World {
         self.carry_out(node);
     }
 
-    /// Gives the core an input. Routine inputs reach it together, before any other input or output.
+    /// Gives the core an input. Batchable inputs reach it together, before any other input or output.
     pub(super) fn feed(&mut self, node: usize, input: Input) {
-        if !input.is_routine() {
+        if !input.is_batchable() {
             self.feed_gathered(node);
             self.feed_batch(node, vec![input]);
         } else if let Some(running) = self.nodes[node].running.as_mut() {
@@ -291,7 +291,7 @@ impl World {
         let peer = self.index_of(to);
         let connected = self.network.connection(node, peer).is_some();
         let queued = connected
-            .then(|| self.network.enqueue(self.now_us, node, peer, message.size()))
+            .then(|| self.network.enqueue(self.now_us, node, peer, size_on_link(&message)))
             .flatten();
         if let Some(queued_us) = queued {
             self.send(node, to, busy_us + queued_us, Input::Peer { from, message });
@@ -435,5 +435,16 @@ impl World {
             ChangesItem::End { next } => self.nodes[node].cursor = Some(*next),
             ChangesItem::Error(_) => {}
         }
+    }
+}
+
+/// The size by which a message counts as large. On real links, a bundle of small puts is never large. Simulated
+/// links draw the line much lower, so a bundle counts as its largest event.
+fn size_on_link(message: &PeerMessage) -> usize {
+    match message {
+        PeerMessage::Write { direct: true, events, .. } => {
+            events.iter().map(|event| event.len()).max().unwrap_or(0)
+        }
+        _ => message.size(),
     }
 }

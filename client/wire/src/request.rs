@@ -144,7 +144,7 @@ pub struct KeyspaceSettings {
     /// N, the number of home replicas of each key: 1 to 16. When creating a keyspace, 0 means 3, or
     /// all nodes of a smaller cluster.
     pub replication: u8,
-    /// The number of partitions, which cannot change: a power of two, and at most the number of
+    /// The number of partitions: a power of two, and at most the number of
     /// ring partitions. When creating a keyspace, 0 means 16, or the number of ring partitions if
     /// that is smaller.
     pub partitions: u32,

@@ -78,6 +78,6 @@ fn narrow(epoch: &Epoch, keyspaces: &[KeyspaceDefinition]) -> Option<Imbalance> 
         keyspaces.iter().filter(is_narrow).map(|it| it.settings().name.clone()).collect();
     (!names.is_empty()).then(|| Imbalance {
         problem: format!("some keyspaces have too few partitions to use all {nodes} nodes: {}", names_text(&names)),
-        advice: "If one of them is busy, give it more: a topic can gain partitions, and another keyspace has to be copied into a new one.",
+        advice: "If one of them is busy, give it more: a topic gains partitions with Kafka's tools, and another keyspace with `starling keyspace grow`.",
     })
 }

@@ -271,7 +271,7 @@ impl Script {
         Pending(number)
     }
 
-    /// Makes a node wait this many microseconds for further routine inputs, which its core then gets as one batch.
+    /// Makes a node wait this many microseconds for further batchable inputs, which its core then gets as one batch.
     pub fn gather_inputs(&mut self, id: u64, gathers_us: u64) {
         let node = self.index(id);
         self.world.running(node).gathers_us = gathers_us;

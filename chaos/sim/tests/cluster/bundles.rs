@@ -4,9 +4,11 @@ use std::ops::Range;
 
 use starling_core::peer::PeerMessage;
 use starling_sim::{Pending, Script};
-use starling_wire::{ErrorCode, Level, Response};
+use starling_wire::{ErrorCode, Level, Request, Response};
 
-use crate::support::{NOTICED_MS, check_changes, code, get, payload, put, write, written};
+use crate::support::{
+    NOTICED_MS, check_changes, code, get, payload, put, settings, write, written,
+};
 
 /// Long enough for all requests that a test sends at once to arrive.
 const GATHER_US: u64 = 1_000;
@@ -21,13 +23,14 @@ fn gathering(seed: u64) -> Script {
 fn send_puts(world: &mut Script, keys: Range<u8>, size: usize, level: Level) -> Vec<Pending> {
     let send = |key| {
         let put = write("default", &[key], Some(&vec![key; size]), level);
-        world.send(1, world.header(2_000), put)
+        world.send(1, world.header(5_000), put)
     };
     keys.map(send).collect()
 }
 
 fn messages_of_puts(keys: Range<u8>, size: usize) -> u64 {
     let mut world = gathering(1);
+    world.lengthen_queues();
     // Cuts would add messages of their own.
     world.stall(|_, _, message| matches!(message, Some(PeerMessage::Logs { .. })));
     let before = world.messages().0;
@@ -45,26 +48,39 @@ fn fifty_small_puts_take_few_more_messages_than_one() {
 
 #[test]
 fn large_puts_travel_alone() {
-    assert!(4 * 10 <= messages_of_puts(0..10, 16 << 10));
+    assert!(messages_of_puts(0..1, 16 << 10) + 4 * 2 <= messages_of_puts(0..3, 16 << 10));
 }
 
 #[test]
-fn each_put_of_a_bundle_gets_the_outcome_of_its_own_event() {
+fn a_bundle_may_have_several_puts_of_one_key() {
     let mut world = gathering(1);
-    // Only nodes 2 and 3 have this value, whose stamp is ahead of the clock of node 1.
-    let stall = world.stall(|_, to, _| to == 1);
-    let mut header = world.header(2_000);
-    header.observed = world.core(2).clock_last().plus_ms(100).packed();
-    let ahead = world.send(2, header, write("default", &[5], Some(b"ahead"), Level::Quorum));
-    let (ahead, ..) = written(world.wait(ahead));
-    world.lose_stalled();
-    world.deliver(stall);
+    // Two puts of one key meet in a bundle with those of others.
+    let keys = [1, 2, 3, 2, 4];
+    let send = |(place, key)| {
+        let put = write("default", &[key], Some(&[place]), Level::All);
+        world.send(1, world.header(2_000), put)
+    };
+    let puts: Vec<_> = (0..).zip(keys).map(send).collect();
+    let answers: Vec<_> = puts.into_iter().map(|it| written(world.wait(it))).collect();
+    assert!(answers.iter().all(|(_, is_superseded, acks)| !is_superseded && *acks == 3));
+    let winner = if answers[1].0 < answers[3].0 { 3 } else { 1 };
+    for (key, place) in [(1, 0), (2, winner), (3, 2), (4, 4)] {
+        assert_eq!(payload(get(&mut world, 3, &[key], Level::One).unwrap()), [place]);
+    }
+}
 
-    let puts = send_puts(&mut world, 0..10, 1, Level::All);
-    let stamps: Vec<_> = puts.into_iter().map(|it| written(world.wait(it)).0).collect();
-    let restamped: Vec<_> = (0..10).filter(|key| ahead < stamps[*key]).collect();
-    assert_eq!(restamped, [5]);
-    assert_eq!(payload(get(&mut world, 3, &[5], Level::One).unwrap()), [5]);
+#[test]
+fn a_replica_that_refuses_one_event_of_a_bundle_takes_the_others() {
+    let mut world = gathering(1);
+    // Node 3 does not hear of this keyspace, and so refuses its events.
+    world.stall(|_, to, message| to == 3 && !matches!(message, Some(PeerMessage::Write { .. })));
+    world.ask(1, Request::KeyspaceCreate { settings: settings("new", 3) });
+    let send = |keyspace| {
+        world.send(1, world.header(2_000), write(keyspace, b"k", Some(b"v"), Level::All))
+    };
+    let [before, refused, after] = ["default", "new", "default"].map(send);
+    assert_eq!(code(world.wait(refused)), ErrorCode::Failed);
+    assert_eq!([before, after].map(|it| written(world.wait(it)).2), [3, 3]);
 }
 
 #[test]

@@ -17,7 +17,7 @@ impl Instant {
     }
 }
 
-/// Both clocks, read once per input.
+/// Both clocks, read once for each batch of inputs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
     /// Monotonic time, for deadlines. Never goes back.

@@ -1,12 +1,12 @@
 //! Handles inputs that have arrived together as a batch.
 //!
-//! After an input, the core *settles*: all subsystems work until none has anything left to do. *Routine*
+//! After an input, the core *settles*: all subsystems work until none has anything left to do. *Batchable*
 //! inputs only begin or advance reads and writes, so the core settles once for several of them. Their
 //! puts then share requests to the replicas, and their ordered writes share a round of cuts.
 //!
 //! Invariants:
 //!
-//! - The core is settled before and after every input that is not routine.
+//! - The core is settled before and after every input that is not batchable.
 //! - An operation is driven between any two of its replies.
 
 use starling_wire::Request;
@@ -18,7 +18,7 @@ use crate::peer::PeerMessage;
 use crate::runtime::operations::operation_of;
 
 /// The core settles after this many inputs at the latest.
-const UNSETTLED_MAX: usize = 64;
+const BATCH_INPUTS_MAX: usize = 64;
 
 impl Core {
     /// Handles one input that came at `now`, whose monotonic part never goes back.
@@ -30,21 +30,21 @@ impl Core {
     pub fn handle_all(&mut self, now: Now, inputs: impl IntoIterator<Item = Input>) {
         let kernel = &mut self.kernel;
         kernel.now = Now { mono: now.mono.max(kernel.now.mono), wall_ms: now.wall_ms };
-        let mut unsettled = 0;
+        let mut batched = 0;
         for input in inputs {
-            let is_routine = input.is_routine();
-            if 0 < unsettled && (!is_routine || self.is_for_undriven_operation(&input)) {
+            let is_batchable = input.is_batchable();
+            if 0 < batched && (!is_batchable || self.replies_to_ready_operation(&input)) {
                 self.settle_and_check();
-                unsettled = 0;
+                batched = 0;
             }
             self.route(input);
-            unsettled += 1;
-            if !is_routine || unsettled == UNSETTLED_MAX {
+            batched += 1;
+            if !is_batchable || batched == BATCH_INPUTS_MAX {
                 self.settle_and_check();
-                unsettled = 0;
+                batched = 0;
             }
         }
-        if 0 < unsettled {
+        if 0 < batched {
             self.settle_and_check();
         }
     }
@@ -54,8 +54,8 @@ impl Core {
         self.check_subsystems();
     }
 
-    /// Whether a routine input is a reply to an operation that has yet to act on an earlier input.
-    fn is_for_undriven_operation(&mut self, input: &Input) -> bool {
+    /// Whether a batchable input is a reply to an operation that has not been driven since its last input.
+    fn replies_to_ready_operation(&mut self, input: &Input) -> bool {
         let request = match input {
             Input::StorageDone { ticket, .. } => ticket.0,
             Input::Peer {
@@ -74,9 +74,9 @@ impl Core {
 }
 
 impl Input {
-    /// Whether the core may take further inputs before it acts on this one. Such an input changes nothing
-    /// that the handling of others depends on, such as the ring, the keyspaces or the health of a peer.
-    pub fn is_routine(&self) -> bool {
+    /// Whether the core may take further inputs before it acts on this one. Such an input cannot
+    /// change the ring, the keyspaces or the members' disks.
+    pub fn is_batchable(&self) -> bool {
         match self {
             Self::Request { request, .. } => matches!(
                 request,

@@ -16,10 +16,13 @@ use crate::runtime::work::Reply;
 use crate::topology::admission;
 
 impl Core {
-    /// Installs an epoch that is on disk now. Returns whether there was one.
+    /// Installs an epoch that is on disk now. Returns whether there was one, or work that must precede it.
     pub(super) fn begin_epoch(&mut self) -> bool {
         if !self.agreement.has_stored() {
             return false;
+        }
+        if self.link.queue_all_deferred() {
+            return true;
         }
         let (epoch, members) =
             (self.kernel.epoch(), self.kernel.cluster.members().collect::<Vec<_>>());

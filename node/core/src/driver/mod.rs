@@ -5,7 +5,7 @@
 //!
 //! - An answer finds its operation by the number of its request, which names its table.
 //! - A subsystem calls only those in lower layers. What others must learn is an output, which is
-//!   carried to them here before the next input that is not routine (`batches.rs`).
+//!   carried to them here before the next input that is not batchable (`batches.rs`).
 
 mod batches;
 mod degradation;
@@ -99,7 +99,7 @@ impl Core {
             Phase::Stopped => return None,
         };
         let gossip = membership.gossip.poll_timeout().map(|at| Instant(at.0));
-        // This runs after every input: a loop over a list of options costs several times as much.
+        // This runs after every batch of inputs: a loop over a list of options costs several times as much.
         let first = earlier(earlier(earlier(self.next_timer(), gossip), dial), stop);
         let first = earlier(first, self.kernel.formats.poll_timeout());
         earlier(first, disks.poll_timeout())
@@ -193,6 +193,7 @@ impl Core {
             kernel.phase = Phase::Stopping { until: now.plus_ms(kernel.limits.stop_timeout_ms) };
             kernel.membership.gossip.leave(gossip_now(now));
             self.stamps.renew_bound(kernel);
+            self.link.queue_all_deferred();
             self.groups.stop(kernel);
             self.queues.end_waits(None);
         }

@@ -42,7 +42,7 @@ impl Core {
             PeerMessage::LogsDone { op, awaited, answers } => {
                 self.cuts.pace.demand.note_flag(kernel, awaited);
                 if awaited {
-                    self.link.handle_consumer(kernel.now.mono, from);
+                    self.link.handle_consumer_report(kernel.now.mono, from);
                 }
                 (op, Reply::Logs(answers.0))
             }

@@ -1,7 +1,7 @@
 //! The macro [`subsystems`], which derives `Core` and everything that visits all subsystems from
 //! one list.
 //!
-//! What runs after every input makes no indirect calls.
+//! What runs after every batch of inputs makes no indirect calls.
 
 /// An entry has the subsystem's field, type and constructor, and then any of these, in this order:
 ///
@@ -12,7 +12,7 @@
 /// | `turn` | does its work; called only if it has any |
 /// | `timer` | when it needs `timeout` or a turn next |
 /// | `timeout` | called when any timer of the node has expired |
-/// | `check` | asserts its invariants, after every input |
+/// | `check` | asserts its invariants, after every batch of inputs |
 macro_rules! subsystems {
     (
         fn new($($parameter:ident: $parameter_type:ty),*);

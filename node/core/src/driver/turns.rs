@@ -10,6 +10,7 @@ use crate::logs::cuts::CutsOutput;
 use crate::logs::log_link::Requester;
 use crate::peer::PeerMessage;
 use crate::repair::bootstrap;
+use crate::runtime::kernel::Phase;
 use crate::seals;
 use crate::topology::admission;
 use crate::topology::disks::DisksOutput;
@@ -87,7 +88,11 @@ impl Core {
         while let Some(output) = self.cuts.poll_output() {
             match output {
                 CutsOutput::Ask(requester, request) => self.link.ask(requester, request),
-                CutsOutput::Defer(decision) => self.link.defer(kernel.now.mono, decision),
+                CutsOutput::Defer(decision) if kernel.phase == Phase::Serving => {
+                    self.link.defer(kernel.now.mono, decision)
+                }
+                // A stopping node may send no further message.
+                CutsOutput::Defer(decision) => self.link.ask(Requester::Nobody, decision),
                 CutsOutput::Grew(log, position) => {
                     self.subscriptions.handle_log_grew(kernel, log, position);
                     self.queues.handle_log_grew(kernel, log, position.next);

@@ -276,7 +276,8 @@ impl Writer {
         put_writes(request, &mut writes);
         let mut results = Vec::with_capacity(writes.len());
         for write in writes {
-            let committed = self.storage.commit(vec![write], sync_of([request]), self.age_ms);
+            let committed =
+                self.storage.commit(vec![write], sync_needed_by([request]), self.age_ms);
             match committed.map_err(|error| self.failure(&error)) {
                 Ok(outcomes) => results.extend(outcomes.into_iter().map(Ok)),
                 Err(StorageFailure::Poisoned) => {
@@ -289,7 +290,7 @@ impl Writer {
     }
 
     fn commit_together(&mut self, together: &[&mut Pending]) -> Result<Vec<Outcome>, Error> {
-        let sync = sync_of(together.iter().map(|pending| &pending.request));
+        let sync = sync_needed_by(together.iter().map(|pending| &pending.request));
         let count = together.iter().map(|pending| pending.writes).sum();
         let mut writes = Vec::with_capacity(count);
         for pending in together {
@@ -646,8 +647,8 @@ fn count_writes(request: &StorageRequest) -> usize {
     }
 }
 
-/// When the commit of these requests must be synced.
-fn sync_of<'a>(requests: impl IntoIterator<Item = &'a StorageRequest>) -> Sync {
+/// Whether the commit of these requests must be synced at once.
+fn sync_needed_by<'a>(requests: impl IntoIterator<Item = &'a StorageRequest>) -> Sync {
     let needs_sync = |request: &StorageRequest| match request {
         StorageRequest::Apply { sync, .. } | StorageRequest::Hint { sync, .. } => *sync,
         _ => false,

@@ -426,7 +426,7 @@ impl StorageRequest {
 pub enum StorageAnswer {
     /// To `Apply`: one outcome per event.
     Applied(Vec<Outcome>),
-    /// To `Apply` with the direct writes of several clients, of which storage could not take all.
+    /// To an `Apply` of several direct writes whose joint commit has failed: one result per event.
     PartlyApplied(Vec<Result<Outcome, StorageFailure>>),
     /// The request was carried out.
     Done,

@@ -158,12 +158,12 @@ impl LogLink {
 
     /// Queues a request until [`Self::flush`].
     pub(crate) fn ask(&mut self, requester: Requester, request: ReplicaRequest) {
-        self.release(request.to);
+        self.queue_deferred(request.to);
         self.outbox.entry(request.to).or_default().push((requester, request));
     }
 
-    /// Sends the decision on a cut of plain writes with the next message to its replica. It leaves at once if a
-    /// consumer there waits for it.
+    /// Sends the decision on a cut of plain writes with the next message about logs to its replica. It leaves
+    /// at once if a consumer there waits for it, or if such a message is about to leave.
     pub(crate) fn defer(&mut self, now: Instant, decision: ReplicaRequest) {
         if self.deferred.has_consumer(now, decision.to) || self.outbox.contains_key(&decision.to) {
             self.ask(Requester::Nobody, decision);
@@ -173,9 +173,9 @@ impl LogLink {
     }
 
     /// Handles a replica's report that a consumer there waits for a log that this node has asked about.
-    pub(crate) fn handle_consumer(&mut self, now: Instant, replica: NodeId) {
+    pub(crate) fn handle_consumer_report(&mut self, now: Instant, replica: NodeId) {
         self.deferred.note_consumer(now, replica);
-        self.release(replica);
+        self.queue_deferred(replica);
     }
 
     /// When the next deferred decision must leave.
@@ -185,12 +185,19 @@ impl LogLink {
 
     pub(crate) fn handle_timeout(&mut self, now: Instant) {
         while let Some((_, replica)) = self.deferred.next_due().filter(|(at, _)| *at <= now) {
-            self.release(replica);
+            self.queue_deferred(replica);
         }
     }
 
+    /// Queues all deferred decisions. Returns whether there were any.
+    pub(crate) fn queue_all_deferred(&mut self) -> bool {
+        let has_any = self.deferred.next_due().is_some();
+        self.handle_timeout(Instant(u64::MAX));
+        has_any
+    }
+
     /// Queues the deferred decisions for a replica.
-    fn release(&mut self, replica: NodeId) {
+    fn queue_deferred(&mut self, replica: NodeId) {
         for decision in self.deferred.take(replica) {
             self.outbox.entry(replica).or_default().push((Requester::Nobody, decision));
         }

@@ -186,8 +186,8 @@ pub enum PeerMessage {
     LogsDone {
         /// Of the `Logs`.
         op: u64,
-        /// A consumer at the sender waits for one of the logs in the requests. Before data format 6, it has the
-        /// meaning of the flag in `Logs`, because a node that proposes no cuts sends none of those.
+        /// A consumer at the sender waits for one of the logs in the requests. Before data format 6: something
+        /// at the sender waits for the cuts of any keyspace.
         awaited: bool,
         /// One per request; none if the message was refused.
         answers: List<LogReply>,

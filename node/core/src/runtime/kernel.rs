@@ -595,15 +595,20 @@ impl Kernel {
 
     /// Counts another request of `from` as being served, unless there are too many.
     pub(crate) fn serve(&mut self, from: NodeId) -> bool {
+        self.serve_many(from, 1)
+    }
+
+    /// As [`Self::serve`], for a message that stands for this many requests.
+    pub(crate) fn serve_many(&mut self, from: NodeId, requests: usize) -> bool {
         let mut limit = self.limits.served_per_peer_max;
         if self.has_given_up_duties {
             limit = limit.min(SERVED_IN_STALL_MAX);
         }
-        let count = self.served.get(&from).copied().unwrap_or(0);
-        if count < limit {
-            self.served.insert(from, count + 1);
+        let count = self.served.get(&from).copied().unwrap_or(0) + requests;
+        if count <= limit {
+            self.served.insert(from, count);
         }
-        count < limit
+        count <= limit
     }
 
     /// Whether any request of a peer is being served.
@@ -613,8 +618,13 @@ impl Kernel {
 
     /// A request of `from` was answered.
     pub(crate) fn served(&mut self, from: NodeId) {
+        self.served_many(from, 1);
+    }
+
+    /// The message that [`Self::serve_many`] has counted was answered.
+    pub(crate) fn served_many(&mut self, from: NodeId, requests: usize) {
         if let Some(count) = self.served.get_mut(&from) {
-            *count -= 1;
+            *count -= requests;
             if *count == 0 {
                 self.served.remove(&from);
             }

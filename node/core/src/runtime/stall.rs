@@ -47,11 +47,6 @@ impl StallWatch {
         self.asked.remove(&ticket);
     }
 
-    /// Whether all requests have been answered.
-    pub(crate) fn is_idle(&self) -> bool {
-        self.asked.is_empty()
-    }
-
     pub(crate) fn tick(&mut self, round_trip_ms: u64) {
         self.ticks += 1;
         let waited_ticks = self.asked.values().min().map_or(0, |asked| self.ticks - asked);

@@ -47,11 +47,6 @@ impl StorageHealth {
         self.stalls.note_answer(ticket);
     }
 
-    /// Whether the write lane has answered all its requests.
-    pub(crate) fn is_idle(&self) -> bool {
-        self.stalls.is_idle()
-    }
-
     /// Checks how long the requests have waited, and logs when a stall begins or ends.
     pub(crate) fn tick(&mut self, round_trip_ms: u64) {
         let was_stalled = self.is_stalled();

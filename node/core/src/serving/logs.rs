@@ -173,7 +173,7 @@ fn drive(
     subscriptions: &Subscriptions,
 ) -> Next {
     if served.is_outdated {
-        return super::end_outdated(context.kernel, served.from);
+        return super::end_outdated(context.kernel, served.from, 1);
     }
     let local = cuts.pace.local(context.kernel);
     if !std::mem::replace(&mut served.is_sent, true) {
@@ -202,6 +202,7 @@ fn drive(
     }
     if served.op != NO_ANSWER_WANTED {
         let op = served.op;
+        // The meaning of this flag depends on the data format: see `PeerMessage::LogsDone`.
         let awaited = if kernel.features().has_awaited_keyspaces() {
             let mut logs = served.requests.iter().filter_map(LogRequest::log);
             logs.any(|log| subscriptions.is_followed(log))

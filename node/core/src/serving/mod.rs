@@ -64,7 +64,10 @@ pub(crate) enum Served {
     Write(ServedWrite),
     Read(ServedRead),
     /// A request from a ring epoch that has since ended. It gets no answer.
-    Outdated(NodeId),
+    Outdated {
+        from: NodeId,
+        requests: usize,
+    },
 }
 
 /// A peer's write, in progress in this node's storage.
@@ -72,6 +75,8 @@ pub(crate) enum Served {
 pub(crate) struct ServedWrite {
     from: NodeId,
     op: u64,
+    /// How many of the peer's requests the message stands for.
+    requests: usize,
     /// The request to storage, until it is sent.
     request: Option<StorageRequest>,
     /// The outcome of each event; `None` until storage has decided it.
@@ -116,9 +121,10 @@ impl Work for Served {
     fn handle_epoch(&mut self, _: &Kernel) -> bool {
         *self = match self {
             Self::Read(_) if mutation::is(Mutation::AnswerAfterDrop) => return false,
-            Self::Write(ServedWrite { from, .. })
-            | Self::Read(ServedRead { from, .. })
-            | Self::Outdated(from) => Self::Outdated(*from),
+            Self::Read(ServedRead { from, .. }) => Self::Outdated { from: *from, requests: 1 },
+            Self::Write(ServedWrite { from, requests, .. }) | Self::Outdated { from, requests } => {
+                Self::Outdated { from: *from, requests: *requests }
+            }
         };
         true
     }
@@ -149,6 +155,9 @@ impl Serving {
         let provenance = Provenance::from_u8(options.provenance);
         let counts = options.mode != Mode::Copy || sender.disks.is_some();
         let admitted = sender.admit(kernel, counts);
+        // Each direct event is the put of a client. Copies come in pages, which their sender paces.
+        let puts = events.len().min(kernel.limits.served_per_peer_max);
+        let requests = if options.mode == Mode::Copy { 1 } else { puts };
         let refused = if admitted == Err(Disagreement::Ring) {
             Some(WriteOutcome::NotHome)
         } else if events.is_empty() || events.len() > PEER_EVENTS_MAX || provenance.is_none() {
@@ -162,7 +171,7 @@ impl Serving {
             Some(WriteOutcome::Overloaded)
         } else if kernel.storage_health.is_poisoned() {
             Some(WriteOutcome::Poisoned)
-        } else if kernel.phase == Phase::Stopped || !kernel.serve(from) {
+        } else if kernel.phase == Phase::Stopped || !kernel.serve_many(from, requests) {
             Some(WriteOutcome::Overloaded)
         } else {
             None
@@ -193,7 +202,14 @@ impl Serving {
             sync: options.sync,
         });
         let done = request.is_none();
-        self.operations.launch(Served::Write(ServedWrite { from, op, request, outcomes, done }));
+        self.operations.launch(Served::Write(ServedWrite {
+            from,
+            op,
+            requests,
+            request,
+            outcomes,
+            done,
+        }));
     }
 
     pub(crate) fn serve_read(&mut self, kernel: &mut Kernel, sender: Sender, query: &ReadQuery) {
@@ -251,7 +267,7 @@ impl Serving {
         drive_ready!(self.operations, kernel, |context, served| match served {
             Served::Write(served) => drive_write(context, served, cuts),
             Served::Read(served) => drive_read(context, served),
-            Served::Outdated(from) => end_outdated(context.kernel, *from),
+            Served::Outdated { from, requests } => end_outdated(context.kernel, *from, *requests),
         });
     }
 }
@@ -282,14 +298,14 @@ fn drive_write(
         let outcomes = outcomes.map(|outcome| outcome.unwrap_or(WriteOutcome::Invalid));
         let message = PeerMessage::Written { op: served.op, outcomes: outcomes.collect() };
         context.kernel.send(served.from, message);
-        context.kernel.served(served.from);
+        context.kernel.served_many(served.from, served.requests);
     }
     Next::new(served.done, None)
 }
 
 /// Ends a request from an earlier ring epoch. The sender asks again once it has the current epoch.
-fn end_outdated(kernel: &mut Kernel, from: NodeId) -> Next {
-    kernel.served(from);
+fn end_outdated(kernel: &mut Kernel, from: NodeId, requests: usize) -> Next {
+    kernel.served_many(from, requests);
     kernel.compare_epochs(from, 0);
     Next::Done
 }

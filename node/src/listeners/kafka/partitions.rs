@@ -63,7 +63,7 @@ fn check(kafka: &Kafka, topic: &GrowTopic) -> Result<(Arc<Keyspace>, u32), Outco
     let (now, most) = (keyspace.partitions(), kafka.handle.snapshot().partitions);
     let count = u32::try_from(topic.partitions).unwrap_or_default();
     let text = if !keyspace.is_topic() {
-        "this keyspace places records by their keys, so its partitions cannot change".to_owned()
+        "this keyspace places records by their keys, so it gains partitions only with `starling keyspace grow`".to_owned()
     } else if count <= now {
         format!("the topic has {now} partitions already, and can only get more")
     } else if most < count {

@@ -493,6 +493,7 @@ impl LogState {
     fn drain_attempt(&mut self, cx: &mut Context<'_>) {
         let Activity::Proposing(attempt) = &mut self.activity else { return };
         while let Some(request) = attempt.poll_output() {
+            // The only request that needs no answer is the decision on a cut of plain writes.
             if attempt.awaits_answer(&request) {
                 cx.ask(Requester::Proposer, request);
             } else if attempt.is_offer() {

@@ -32,13 +32,6 @@ impl Cuts {
         !self.written.is_empty() || self.is_round_due(kernel.now.mono)
     }
 
-    /// Whether a write to this log would be offered without any wait.
-    pub(crate) fn would_offer_now(&self, kernel: &Kernel, log: LogId) -> bool {
-        self.pace.is_eager(kernel, log.keyspace)
-            && self.leads.may_offer(log)
-            && self.rounds.next_at(self.queued) <= kernel.now.mono
-    }
-
     /// When the next round of offers begins, if any log waits for it.
     pub(super) fn next_round_at(&self) -> Option<Instant> {
         (!self.fresh.is_empty()).then(|| self.rounds.next_at(self.queued))

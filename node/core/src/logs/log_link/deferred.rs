@@ -1,7 +1,7 @@
-//! [`Deferred`]: the decisions on cuts that wait for the next message to their replica.
+//! [`Deferred`]: the decisions on cuts that wait for the next message about logs to their replica.
 //!
-//! A replica that has voted for a cut of plain writes already serves reads of them. Only a consumer at that replica
-//! waits for the decision. So unless the replica has reported one, the decision costs no message of its own.
+//! A replica serves reads of plain writes without knowing the decision on their cut. Only its consumers need
+//! the decision. So unless the replica has reported a consumer, the decision gets no message of its own.
 //!
 //! This affects only speed: a replica that never learns of a decision gets it from the next cut or a takeover.
 
@@ -15,7 +15,7 @@ use crate::clock::instant::Instant;
 /// The longest time for which a decision waits, in milliseconds.
 const WAIT_MS_MAX: u64 = 10;
 /// How long a replica's report of a consumer counts, in milliseconds. Each of its votes repeats the report.
-const CONSUMER_MS: u64 = 1_000;
+const REPORT_VALID_MS: u64 = 1_000;
 
 /// See the module documentation.
 #[derive(Debug, Default)]
@@ -30,7 +30,7 @@ impl Deferred {
     /// Notes that a consumer at `replica` waits for a log that this node has asked about.
     pub(super) fn note_consumer(&mut self, now: Instant, replica: NodeId) {
         self.has_consumer_until.retain(|_, until| now < *until);
-        self.has_consumer_until.insert(replica, now.plus_ms(CONSUMER_MS));
+        self.has_consumer_until.insert(replica, now.plus_ms(REPORT_VALID_MS));
     }
 
     pub(super) fn has_consumer(&self, now: Instant, replica: NodeId) -> bool {
@@ -38,8 +38,8 @@ impl Deferred {
     }
 
     pub(super) fn push(&mut self, now: Instant, decision: ReplicaRequest) {
-        let first = || (now.plus_ms(WAIT_MS_MAX), Vec::new());
-        let (_, decisions) = self.waiting.entry(decision.to).or_insert_with(first);
+        let new_entry = || (now.plus_ms(WAIT_MS_MAX), Vec::new());
+        let (_, decisions) = self.waiting.entry(decision.to).or_insert_with(new_entry);
         decisions.push(decision);
     }
 

@@ -5,9 +5,9 @@
 //!
 //! Invariants:
 //!
-//! - No event waits for a later one: [`Bundles::send`] follows each pass over the puts.
+//! - No event is held back to fill a bundle: [`Bundles::send`] follows each pass over the puts.
 //! - Events leave for a replica in the order in which they were added.
-//! - A bundle is transparent. Each put has opened a request of its own, gets the outcome of its own
+//! - A put cannot tell that it was bundled. It has opened a request of its own, gets the outcome of its own
 //!   event, and copes by itself with a replica that does not answer.
 
 use starling_clock::NodeId;
@@ -23,7 +23,7 @@ use crate::runtime::kernel::Kernel;
 use crate::runtime::operations::{Next, OperationIds, Operations, RequestPurpose};
 use crate::runtime::work::{Mismatch, Replied, Reply, Work};
 
-/// The most bytes of events in a bundle. Larger messages would queue behind large values.
+/// The most bytes of events in a bundle. It keeps a bundle out of a link's queue for large messages.
 const BYTES_MAX: usize = 24 << 10;
 /// The most events in a bundle.
 const EVENTS_MAX: usize = 64;
@@ -38,13 +38,15 @@ pub(super) struct Delivery {
     pub(super) sync: bool,
 }
 
-/// The events for one replica.
-#[derive(Debug, Default)]
-struct Contents {
-    /// If the replica is this node.
-    events: Vec<Event>,
-    /// If the replica is a peer.
-    encoded: Vec<Blob>,
+/// The events that will leave for a replica together.
+#[derive(Debug)]
+struct Unsent {
+    delivery: Delivery,
+    /// The number of each put's request, in the order of the events.
+    requests: Vec<u64>,
+    /// Only one of these two lists has events.
+    for_own_replica: Vec<Event>,
+    for_peer: Vec<Blob>,
     bytes: usize,
 }
 
@@ -62,7 +64,7 @@ pub(crate) struct Bundle {
 #[derive(Debug)]
 pub(crate) struct Bundles {
     pub(crate) operations: Operations<Bundle>,
-    unsent: Vec<(Delivery, Vec<u64>, Contents)>,
+    unsent: Vec<Unsent>,
 }
 
 impl Bundles {
@@ -72,51 +74,52 @@ impl Bundles {
 
     /// Adds an event for this node's replica. `request` is the number under which its put awaits the outcome.
     pub(super) fn add_own(&mut self, delivery: Delivery, request: u64, event: Event) {
-        self.make_room(delivery, request, event.encoded_len()).events.push(event);
+        self.reserve(delivery, request, event.encoded_len()).for_own_replica.push(event);
     }
 
     /// As [`Self::add_own`], with an encoded event for a peer.
-    pub(super) fn add_encoded(&mut self, delivery: Delivery, request: u64, event: Blob) {
-        self.make_room(delivery, request, event.len()).encoded.push(event);
+    pub(super) fn add_for_peer(&mut self, delivery: Delivery, request: u64, event: Blob) {
+        self.reserve(delivery, request, event.len()).for_peer.push(event);
     }
 
     /// Reserves a place in the replica's latest bundle, or else in a new one.
-    fn make_room(&mut self, delivery: Delivery, request: u64, bytes: usize) -> &mut Contents {
-        let latest = self.unsent.iter().rposition(|(other, ..)| other.to == delivery.to);
+    fn reserve(&mut self, delivery: Delivery, request: u64, bytes: usize) -> &mut Unsent {
+        let latest = self.unsent.iter().rposition(|unsent| unsent.delivery.to == delivery.to);
         let has_room = |at: &usize| {
-            let (other, requests, contents) = &self.unsent[*at];
-            // Copies are rare, and storage fails a request with copies as a whole.
-            *other == delivery
+            let unsent = &self.unsent[*at];
+            // Copies travel alone, because one bad copy would fail the whole request.
+            unsent.delivery == delivery
                 && delivery.mode != Mode::Copy
-                && requests.len() < EVENTS_MAX
-                && contents.bytes + bytes <= BYTES_MAX
+                && unsent.requests.len() < EVENTS_MAX
+                && unsent.bytes + bytes <= BYTES_MAX
         };
         let at = latest.filter(has_room).unwrap_or_else(|| {
-            self.unsent.push((delivery, Vec::new(), Contents::default()));
+            let (requests, for_own_replica, for_peer) = Default::default();
+            self.unsent.push(Unsent { delivery, requests, for_own_replica, for_peer, bytes: 0 });
             self.unsent.len() - 1
         });
-        let (_, requests, contents) = &mut self.unsent[at];
-        requests.push(request);
-        contents.bytes += bytes;
-        contents
+        let unsent = &mut self.unsent[at];
+        unsent.requests.push(request);
+        unsent.bytes += bytes;
+        unsent
     }
 
     /// Sends all events that were added. A lone event travels under the number of its put's request.
     pub(super) fn send(&mut self, kernel: &mut Kernel, cuts: &mut Cuts) {
-        for (delivery, requests, contents) in self.unsent.drain(..) {
-            let number = match requests[..] {
-                [lone] => lone,
-                _ => {
-                    let bundle = Bundle { delivery, requests, outcomes: Vec::new() };
-                    self.operations.launch_asking(bundle, delivery.to, RequestPurpose::Write(0))
-                }
+        for mut unsent in self.unsent.drain(..) {
+            let number = if let [lone] = unsent.requests[..] {
+                lone
+            } else {
+                let (delivery, requests) = (unsent.delivery, std::mem::take(&mut unsent.requests));
+                let bundle = Bundle { delivery, requests, outcomes: Vec::new() };
+                self.operations.launch_asking(bundle, delivery.to, RequestPurpose::Write(0))
             };
-            ask_replica(kernel, cuts, delivery, number, contents);
+            ask_replica(kernel, cuts, number, unsent);
         }
     }
 
-    /// The next bundle that has its answer. `is_awaited` says whether a put still waits for the answer of
-    /// a replica to its request. A bundle for which no put waits is returned without outcomes.
+    /// The next bundle that is answered, or that no put waits for any more. The latter has no outcomes.
+    /// `is_awaited` says whether a put still waits for a replica's answer to its request.
     pub(super) fn next_ended(
         &mut self,
         kernel: &mut Kernel,
@@ -154,16 +157,11 @@ impl Work for Bundle {
 }
 
 /// Sends events to a replica, as the request with this number.
-fn ask_replica(
-    kernel: &mut Kernel,
-    cuts: &mut Cuts,
-    Delivery { to, mode, sync }: Delivery,
-    number: u64,
-    contents: Contents,
-) {
+fn ask_replica(kernel: &mut Kernel, cuts: &mut Cuts, number: u64, unsent: Unsent) {
+    let Unsent { delivery: Delivery { to, mode, sync }, for_own_replica, for_peer, .. } = unsent;
     let provenance = Provenance::Write;
     if to == kernel.node() {
-        let request = StorageRequest::Apply { events: contents.events, provenance, mode, sync };
+        let request = StorageRequest::Apply { events: for_own_replica, provenance, mode, sync };
         cuts.note_apply(&request);
         kernel.outputs.push_back(Output::Storage { ticket: Ticket(number), request });
         return;
@@ -176,7 +174,7 @@ fn ask_replica(
         again: mode == Mode::Again,
         provenance: provenance as u8,
         sync,
-        events: contents.encoded.into(),
+        events: for_peer.into(),
     };
     kernel.send(to, message);
 }

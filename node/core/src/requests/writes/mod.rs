@@ -308,10 +308,10 @@ impl Writes {
         while let Some((retry, found)) = Reading::next_ended(&mut self.lookups, kernel) {
             continue_retry(self, kernel, retry, found);
         }
-        // Puts are driven after each bundle, so that none gets two outcomes in a row.
+        // A put must be driven between two outcomes, so each pass hands out those of one bundle.
         loop {
             drive_ready!(self.puts, kernel, |context, work| {
-                self.drive_put(context, work, stamps, handoff, cuts)
+                self.drive_put(context, work, stamps, handoff)
             });
             self.bundles.send(kernel, cuts);
             let is_awaited = |request, to| self.puts.is_open(request, to);
@@ -332,9 +332,8 @@ impl Writes {
         work: &mut PutWork,
         stamps: &mut Stamps,
         handoff: &mut Handoff,
-        cuts: &Cuts,
     ) -> Next {
-        if let Some(result) = work.drive(context, stamps, handoff, cuts, &mut self.bundles) {
+        if let Some(result) = work.drive(context, stamps, handoff, &mut self.bundles) {
             self.finish(context.kernel, work.job, &result);
         }
         let done = work.put.is_done();
@@ -347,7 +346,7 @@ impl Writes {
             let many = self.lingering.len() > limits.lingering_max;
             if many || self.bytes > limits.write_bytes_max / 2 {
                 work.put.hint_slow_replicas();
-                return self.drive_put(context, work, stamps, handoff, cuts);
+                return self.drive_put(context, work, stamps, handoff);
             }
         }
         Next::new(done, work.poll_timeout())

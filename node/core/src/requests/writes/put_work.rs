@@ -1,7 +1,7 @@
 //! [`PutWork`]: connects the [`Put`] state machine to the node's stamps, replicas and hints.
 
 use starling_clock::{HybridTime, NodeId, Stamp};
-use starling_storage::{Event, LogId, Mode};
+use starling_storage::Event;
 use starling_wire::codec::Blob;
 use starling_wire::{Level, RequestId};
 
@@ -15,7 +15,6 @@ use crate::base::types::{Client, Instant};
 use crate::clock::instant::earlier;
 use crate::clock::stamps::Stamps;
 use crate::keyspaces::settings;
-use crate::logs::cuts::Cuts;
 use crate::peer::{WriteOutcome, encode_event};
 use crate::repair::handoff::Handoff;
 use crate::runtime::context::OperationContext;
@@ -30,8 +29,6 @@ use starling_mutation::{self as mutation, Mutation};
 const RESTAMP_MS: u64 = 40;
 /// The same limit for the first stamp of a write.
 const STAMP_MS: u64 = 1000;
-/// The longest time for which a write [waits for its offer](waits_for_offer), in milliseconds.
-const OFFER_WAIT_MS: u64 = 5;
 
 /// A client's write.
 #[derive(Debug)]
@@ -42,8 +39,6 @@ pub(crate) struct PutWork {
     encoded: Option<(u32, Blob)>,
     /// When to stop waiting for slow replicas, while [`Put::is_held_up_by_closed`].
     bypass_at: Option<Instant>,
-    /// Set while the write [waits for its offer](waits_for_offer): when it goes on at the latest.
-    resume_at: Option<Instant>,
 }
 
 /// The client of a write, and its options.
@@ -72,12 +67,12 @@ pub(crate) struct WriteJob {
 
 impl PutWork {
     pub(super) fn new(job: WriteJob, plan: PutPlan, start: Start) -> Self {
-        Self { put: Put::new(plan, start), job, encoded: None, bypass_at: None, resume_at: None }
+        Self { put: Put::new(plan, start), job, encoded: None, bypass_at: None }
     }
 
     /// When the write must be driven next; `None` once it is done.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        earlier(earlier(self.put.poll_timeout(), self.bypass_at), self.resume_at)
+        earlier(self.put.poll_timeout(), self.bypass_at)
     }
 
     /// Carries out what the machine asks for. Returns the client's answer, once it is due.
@@ -86,21 +81,15 @@ impl PutWork {
         context: &mut OperationContext<'_>,
         stamps: &mut Stamps,
         handoff: &mut Handoff,
-        cuts: &Cuts,
         bundles: &mut Bundles,
     ) -> Option<Result<Written, Refusal>> {
         let mut answer = None;
-        self.resume_at = None;
-        while self.resume_at.is_none()
-            && let Some(output) = self.put.poll_output()
-        {
+        while let Some(output) = self.put.poll_output() {
             match output {
                 PutOutput::Stamp { above } => give_stamp(context, self, stamps, above),
                 PutOutput::Send { to, event, mode, attempt } => {
                     let delivery = Delivery { to, mode, sync: self.job.sync };
-                    let waits = waits_for_offer(context.kernel, cuts, delivery, event.log());
                     self.send(context, bundles, delivery, event, attempt);
-                    self.resume_at = waits.then(|| context.kernel.now.mono.plus_ms(OFFER_WAIT_MS));
                 }
                 PutOutput::Hint { to, event, .. }
                     if context.kernel.take_stamp(event.stamp).is_err() =>
@@ -141,7 +130,7 @@ impl PutWork {
         if to != context.kernel.node() {
             context.requests.forget_writes_to(to);
             let request = context.requests.open(context.id, to, purpose);
-            bundles.add_encoded(delivery, request, self.encoded(attempt, &event));
+            bundles.add_for_peer(delivery, request, self.encoded(attempt, &event));
         } else if let Err(refused) = context.kernel.take_event(&event) {
             self.put.handle_outcome(to, attempt, refused);
         } else {
@@ -218,15 +207,6 @@ impl Work for PutWork {
             Some(_) => {}
         }
     }
-}
-
-/// Whether a write that is delivered in this way goes to the remaining replicas only once this node's storage
-/// has answered. If this node is about to offer a cut for the write, that answer brings the draft, so the write and
-/// the offer share a packet and a commit at each peer. The write never waits for a sync in this way.
-fn waits_for_offer(kernel: &Kernel, cuts: &Cuts, delivery: Delivery, log: LogId) -> bool {
-    delivery == Delivery { to: kernel.node(), mode: Mode::Direct, sync: false }
-        && kernel.storage_health.is_idle()
-        && cuts.would_offer_now(kernel, log)
 }
 
 /// The replicas that get a write, each with whether it is reachable, and the acks that the write

@@ -1,5 +1,4 @@
-//! A put whose cut is offered leaves with the offer, and the decision leaves with the next message.
-//! Neither may keep a client waiting.
+//! The decision on an offered cut leaves with the next message, but keeps no consumer waiting.
 
 use starling_sim::Script;
 use starling_wire::{Durability, KeyspaceSettings, Level, Request};
@@ -17,17 +16,14 @@ fn offering(seed: u64) -> (Script, [u64; 3]) {
     let homes: [u64; 3] = homes_of(&world, "orders", b"key").try_into().expect("three replicas");
     follow_orders(&mut world, homes[0]);
     for _ in 0..3 {
-        put_us(&mut world, homes[0]);
+        put(&mut world, homes[0]);
         world.run_ms(200);
     }
     (world, homes)
 }
 
-/// Puts the key, and returns how many microseconds that took.
-fn put_us(world: &mut Script, node: u64) -> u64 {
-    let began_us = world.now_us();
+fn put(world: &mut Script, node: u64) {
     written(world.ask(node, write("orders", b"key", Some(b"v"), Level::Quorum)));
-    world.now_us() - began_us
 }
 
 /// The number of events that a node's logs of `orders` have.
@@ -38,20 +34,26 @@ fn logged(world: &Script, node: u64) -> u64 {
 }
 
 #[test]
-fn a_put_does_not_wait_for_the_stalled_disk_of_its_proposer() {
-    let (mut world, [proposer, ..]) = offering(1);
-    world.stall_disk(proposer);
-    let [first, second] = [(); 2].map(|()| put_us(&mut world, proposer));
-    assert!(first < 7_000 && second < 2_000, "{first} and {second} µs");
-}
-
-#[test]
 fn a_decision_that_no_message_follows_reaches_the_replicas_by_itself() {
     let (mut world, homes) = offering(1);
     let before = logged(&world, homes[0]);
-    put_us(&mut world, homes[0]);
+    put(&mut world, homes[0]);
     world.run_ms(15);
     assert_eq!(homes.map(|node| logged(&world, node)), [before + 1; 3]);
+}
+
+#[test]
+fn a_proposer_that_stops_sends_its_last_decision() {
+    let (mut world, [proposer, voter, _]) = offering(1);
+    let before = logged(&world, proposer);
+    put(&mut world, proposer);
+    world.run_ms(3);
+    assert_eq!([logged(&world, proposer), logged(&world, voter)], [before + 1, before]);
+    let began_us = world.now_us();
+    world.stop(proposer);
+    world.run_ms(3);
+    assert!(world.now_us() - began_us < 150_000, "a takeover could have decided the cut");
+    assert_eq!(logged(&world, voter), before + 1);
 }
 
 #[test]
@@ -62,7 +64,7 @@ fn a_consumer_at_a_voter_does_not_wait_for_the_next_message() {
         for puts in 1..4 {
             // Longer than a report of the consumer counts.
             world.run_ms(1_500);
-            put_us(&mut world, proposer);
+            put(&mut world, proposer);
             world.run_ms(4);
             assert_eq!(received(&world, consumer), puts, "seed {seed}");
         }
