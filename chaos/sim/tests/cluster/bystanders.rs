@@ -8,7 +8,7 @@ use starling_wire::{
 };
 
 use crate::queues::{KNOWN_MS, create, of_queue, order, receive};
-use crate::support::{settings, write, write_if, written};
+use crate::support::{proposer_of, settings, write, write_if, write_in_if, written};
 
 const LOAD_MS: u64 = 1_000;
 /// Less than any periodic cut takes, so a change that arrives this soon was offered.
@@ -157,6 +157,41 @@ fn a_bulk_load_of_another_keyspace_does_not_delay_a_consumer() {
     });
     delays.sort_unstable();
     assert!(delays[5] <= 1, "{delays:?}");
+}
+
+#[test]
+fn an_ordered_write_takes_one_round_trip_beside_a_consumed_bulk_load() {
+    const ROUND_TRIP_MS: u64 = 10;
+    let mut world = with_keyspaces(Script::new(1, 3));
+    let settings = KeyspaceSettings { conditional_only: true, ..settings("accounts", 3) };
+    world.ask(1, Request::KeyspaceCreate { settings });
+    world.run_ms(KNOWN_MS);
+    world.set_round_trip_ms(ROUND_TRIP_MS);
+    follow_orders(&mut world, 2);
+    // At this rate, the logs of `orders` get no offers.
+    let load_for_a_millisecond = |world: &mut Script| {
+        for number in 0..4 {
+            let key = (world.now_us() + number).to_le_bytes();
+            world.send(1, world.header(1_000), write("orders", &key, Some(b"v"), Level::Quorum));
+        }
+        world.run_ms(1);
+    };
+    (0..200).for_each(|_| load_for_a_millisecond(&mut world));
+
+    let proposer = proposer_of(&world, "accounts", b"key");
+    let mut condition = Condition::Absent;
+    let mut times_ms = [0; 9].map(|_| {
+        let put = write_in_if("accounts", b"key", b"v", condition);
+        let pending = world.send(proposer, world.header(1_000), put);
+        let time_ms = (1..1_000).find(|_| {
+            load_for_a_millisecond(&mut world);
+            world.answer(pending).is_some()
+        });
+        condition = Condition::Version(written(world.wait(pending)).0.into());
+        time_ms.expect("the write is answered within a second")
+    });
+    times_ms.sort_unstable();
+    assert!(times_ms[4] < 2 * ROUND_TRIP_MS, "{times_ms:?}");
 }
 
 #[test]

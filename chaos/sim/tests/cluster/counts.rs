@@ -123,7 +123,8 @@ fn a_put_reaches_its_consumer_with_one_sync_at_each_replica() {
         [world.messages().0 - before[0], world.syncs() - before[1]]
     });
     // The first cut needs reports. And in the simulator, an offer often overtakes its put, which costs more.
-    assert_eq!(tries.skip(20).min(), Some([8, 3]));
+    // Only tries in which all replicas have synced are complete.
+    assert_eq!(tries.skip(20).filter(|[_, syncs]| 3 <= *syncs).min(), Some([8, 3]));
 }
 
 #[test]

@@ -114,7 +114,7 @@ impl Core {
         }
         match &answer {
             StorageAnswer::Applied(outcomes) => {
-                self.cuts.pace.note_outcomes(&self.kernel, outcomes)
+                self.cuts.pace.note_outcomes(&self.kernel, outcomes);
             }
             StorageAnswer::PartlyApplied(results) => {
                 self.cuts.pace.note_outcomes(&self.kernel, results.iter().flatten());

@@ -89,7 +89,7 @@ impl Core {
             match output {
                 CutsOutput::Ask(requester, request) => self.link.ask(requester, request),
                 CutsOutput::Defer(decision) if kernel.phase == Phase::Serving => {
-                    self.link.defer(kernel.now.mono, decision)
+                    self.link.defer(kernel.now.mono, decision);
                 }
                 // A stopping node may send no further message.
                 CutsOutput::Defer(decision) => self.link.ask(Requester::Nobody, decision),

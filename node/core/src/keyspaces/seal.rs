@@ -70,6 +70,11 @@ impl Keyspace {
         self.begins_plain_writes() || self.lifecycle.seal.is_some_and(|it| it.follows_plain_writes)
     }
 
+    /// Whether every event of the keyspace has come through a cut.
+    pub(crate) fn is_ordered_only(&self) -> bool {
+        self.settings.is_ordered() && !self.may_have_plain_writes() && !self.is_importing()
+    }
+
     /// Whether its replicas accept the plain writes that coordinators send them.
     pub(crate) fn accepts_plain_writes(&self) -> bool {
         self.begins_plain_writes() || (self.is_quieting() && self.may_have_plain_writes())

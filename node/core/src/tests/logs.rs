@@ -4,14 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use starling_clock::{HybridTime, NodeId, Stamp};
-use starling_storage::{Action, Ballot, Event, LogAnswer, LogPosition, LogReport, RequestId};
+use starling_storage::{
+    Action, Ballot, Event, LogAnswer, LogId, LogPosition, LogReport, RequestId,
+};
 use starling_wire::codec::{List, WireStamp};
 use starling_wire::{Condition, ErrorCode, LogBatch, LogFrom, LogItem, LogRequest, Request};
 
 use super::rig::{Rig, blob, put, settings};
 use crate::base::limits::{LOG_READS_MAX, Limits};
 use crate::local::storage::StorageRequest;
-use crate::peer::logs::LogReply;
+use crate::peer::logs::{LogQuery, LogReply};
 use crate::peer::{PeerMessage, encode_events};
 use crate::{Input, Output, SubscriptionId};
 
@@ -269,8 +271,15 @@ fn consumers_of_a_prefix_that_leave_at_once_hold_up_nobody() {
 fn peers_are_told_only_of_consumers_that_wait_here() {
     let mut rig = Rig::new(3, Limits::default());
     rig.connect(2);
-    let told = |rig: &mut Rig| {
-        let (disks, copies, requests) = (rig.core.kernel.named_disks(), List(vec![]), List(vec![]));
+    let told = |rig: &mut Rig, partition: u32| {
+        let keyspace = rig.core.keyspaces().get("default").unwrap().id;
+        let prepare = starling_storage::LogRequest::Prepare {
+            log: LogId { keyspace, partition },
+            ballot: Ballot::default(),
+            decided: (0, Ballot::default()),
+        };
+        let requests = List(vec![LogQuery::new(&prepare)]);
+        let (disks, copies) = (rig.core.kernel.named_disks(), List(vec![]));
         rig.outputs.clear();
         rig.say(2, PeerMessage::Logs { op: 1, epoch: 1, disks, awaited: true, copies, requests });
         match rig.messages(2)[..] {
@@ -278,10 +287,11 @@ fn peers_are_told_only_of_consumers_that_wait_here() {
             ref other => panic!("{other:?}"),
         }
     };
-    assert!(!told(&mut rig));
+    assert!(!told(&mut rig, 0));
     let request = request(&rig, &[(0, LogFrom::Latest)], true);
     rig.input(Input::SubscribeLogs { subscription: SubscriptionId(1), request });
-    assert!(told(&mut rig));
+    assert!(told(&mut rig, 0));
+    assert!(!told(&mut rig, 1));
 }
 
 /// Storage reports a backlog a few logs at a time. The others once restarted their wait each time.

@@ -595,10 +595,7 @@ fn replicas_of(kernel: &Kernel, comparisons: &Comparisons, log: LogId) -> Option
     let quorum = Quorum::majority(homes).or_only(Mutation::CutOldSide, Mutation::CutNewSide);
     // Comparing with a majority is enough: each cut was accepted by at least one of its members.
     let is_compared = comparisons.meets(kernel, &quorum);
-    let keyspace = kernel.keyspaces.get_id(log.keyspace)?;
-    let is_ordered_only = keyspace.settings.is_ordered()
-        && !keyspace.may_have_plain_writes()
-        && !keyspace.is_importing();
+    let is_ordered_only = kernel.keyspaces.get_id(log.keyspace)?.is_ordered_only();
     Some(Replicas {
         quorum,
         others,

@@ -71,7 +71,7 @@ impl Cuts {
             }
             is_offered
         });
-        self.rounds.begin(now, logs, self.pace.offer_pause_ms(now));
+        self.rounds.begin(now, logs, self.pace.offer_pause_ms(kernel));
     }
 
     /// Notes that a log has new events. Returns whether they can be offered, either now or after

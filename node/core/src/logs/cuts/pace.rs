@@ -2,9 +2,10 @@
 //! to which stamp it *closes*, that is, refuses further direct writes.
 //!
 //! The pace affects only speed. Cuts are frequent for the keyspaces that are *awaited*, because a
-//! consumer or an ordered write waits for them. If in addition those keyspaces have few writes, the
-//! node is *eager* for them: it offers the other replicas a cut for each write at once, without
-//! a survey. All other keyspaces get their cuts from the *routine* surveys, which are rare.
+//! consumer or an ordered write waits for them. If in addition those keyspaces have few plain writes,
+//! the node is *eager* for them: it offers the other replicas a cut for each write at once, without
+//! a survey. For an awaited keyspace that takes no plain writes, the node is always eager. All other
+//! keyspaces get their cuts from the *routine* surveys, which are rare.
 
 use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_storage::{KeyspaceId, Outcome};
@@ -113,7 +114,13 @@ impl Pace {
 
     /// Whether the new events of this keyspace are offered at once.
     pub(super) fn is_eager(&self, kernel: &Kernel, keyspace: KeyspaceId) -> bool {
-        self.demand.is_awaited(kernel.now.mono, keyspace) && self.are_offers_cheap(kernel)
+        // Offers of ordered writes cost less than reports at any rate, and overtake no plain write.
+        let is_ordered_only = || {
+            kernel.features().has_cut_offers()
+                && kernel.keyspaces.get_id(keyspace).is_some_and(|it| it.is_ordered_only())
+        };
+        self.demand.is_awaited(kernel.now.mono, keyspace)
+            && (self.are_offers_cheap(kernel) || is_ordered_only())
     }
 
     /// Whether the awaited keyspaces have so few writes that each can have an offer.
@@ -122,9 +129,10 @@ impl Pace {
             && self.traffic.is_light(kernel.now.mono, kernel.limits.offer_writes_per_second)
     }
 
-    /// The least time between two rounds of offers, in milliseconds.
-    pub(super) fn offer_pause_ms(&self, now: Instant) -> u64 {
-        self.traffic.pause_ms(now)
+    /// The least time between two rounds of offers, in milliseconds. The pause gathers plain writes, so
+    /// there is none while only ordered keyspaces get offers.
+    pub(super) fn offer_pause_ms(&self, kernel: &Kernel) -> u64 {
+        if self.are_offers_cheap(kernel) { self.traffic.pause_ms(kernel.now.mono) } else { 0 }
     }
 
     /// Schedules a survey for when the stamp of a new event will have been closed.
