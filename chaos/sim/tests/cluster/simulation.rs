@@ -1,7 +1,7 @@
 //! Runs under random faults: they are deterministic, and give the checkers work.
 
 use starling_clock::NodeId;
-use starling_sim::history::{Command, IncidentKind, Reply};
+use starling_sim::history::{Command, History, IncidentKind, Reply};
 use starling_sim::plan::{Fault, FaultKind, Plan, Profile};
 use starling_sim::{Settings, check};
 use starling_wire::{ErrorCode, ErrorKind};
@@ -95,18 +95,26 @@ fn full_queues_are_told_and_not_waited_for() {
 
 #[test]
 fn every_checker_has_work_while_disks_are_replaced() {
-    let mut tally = check::Tally::default();
-    for seed in 1..=3 {
+    let run_with_replacements = |seed| {
         let replace = |node| Fault {
             from_us: node * 2_000_000,
             to_us: 14_000_000,
             kind: FaultKind::Replace { node: NodeId(node) },
         };
         let plan = Some(Plan { faults: (1..=3).map(replace).collect() });
-        let run = passes(&Settings { plan, ..settings(seed, Profile::Calm, 3, 13, 60) });
-        let wiped = run.history.incidents.iter().filter(|it| it.what == IncidentKind::Wiped);
-        assert!(2 <= wiped.count(), "seed {seed}");
-        tally.add(&check::judge(&run.history).tally);
+        passes(&Settings { plan, ..settings(seed, Profile::Calm, 3, 13, 60) }).history
+    };
+    // A further disk is replaced only at a moment when the replicas are equal. In some runs they are not,
+    // because their merges drop old versions at different times.
+    let has_several_replacements = |history: &History| {
+        2 <= history.incidents.iter().filter(|it| it.what == IncidentKind::Wiped).count()
+    };
+    let histories: Vec<History> =
+        (1..=5).map(run_with_replacements).filter(has_several_replacements).take(3).collect();
+    assert_eq!(histories.len(), 3);
+    let mut tally = check::Tally::default();
+    for history in &histories {
+        tally.add(&check::judge(history).tally);
     }
     assert_eq!(tally.idle(), [""; 0], "{tally}");
     assert!(1_000 < tally.judged("one log", "held events in the log"), "{tally}");
