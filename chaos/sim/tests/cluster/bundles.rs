@@ -54,7 +54,7 @@ fn large_puts_travel_alone() {
 #[test]
 fn a_bundle_may_have_several_puts_of_one_key() {
     let mut world = gathering(1);
-    // Two puts of one key meet in a bundle with those of others.
+    // The five puts arrive together, so one bundle has both puts of the key 2.
     let keys = [1, 2, 3, 2, 4];
     let send = |(place, key)| {
         let put = write("default", &[key], Some(&[place]), Level::All);

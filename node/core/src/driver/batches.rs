@@ -17,7 +17,7 @@ use crate::local::storage::StorageAnswer;
 use crate::peer::PeerMessage;
 use crate::runtime::operations::operation_of;
 
-/// The core settles after this many inputs at the latest.
+/// The most inputs in one batch. The limit bounds how long the first input waits to be acted on.
 const BATCH_INPUTS_MAX: usize = 64;
 
 impl Core {

@@ -598,7 +598,7 @@ impl Kernel {
         self.serve_many(from, 1)
     }
 
-    /// As [`Self::serve`], for a message that stands for this many requests.
+    /// As [`Self::serve`], for a message that carries several puts and counts as `requests` requests.
     pub(crate) fn serve_many(&mut self, from: NodeId, requests: usize) -> bool {
         let mut limit = self.limits.served_per_peer_max;
         if self.has_given_up_duties {

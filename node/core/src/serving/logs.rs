@@ -202,7 +202,9 @@ fn drive(
     }
     if served.op != NO_ANSWER_WANTED {
         let op = served.op;
-        // The meaning of this flag depends on the data format: see `PeerMessage::LogsDone`.
+        // From data format 6 on, the flag tells the proposer that a consumer here waits for one of
+        // these logs, so that it sends its decision at once. In older formats, the flag says that
+        // something here waits for the cuts of any keyspace.
         let awaited = if kernel.features().has_awaited_keyspaces() {
             let mut logs = served.requests.iter().filter_map(LogRequest::log);
             logs.any(|log| subscriptions.is_followed(log))

@@ -23,11 +23,13 @@ use crate::runtime::kernel::Kernel;
 use crate::runtime::operations::{Next, OperationIds, Operations, RequestPurpose};
 use crate::runtime::work::{Mismatch, Replied, Reply, Work};
 
-/// The most bytes of events in a bundle. It keeps a bundle out of a link's queue for large messages.
+/// The size limit of a bundle's events, in bytes. Connections between nodes queue large messages
+/// separately, and a bundle of small puts must not end up in that queue.
 const BYTES_MAX: usize = 24 << 10;
 /// The most events in a bundle.
 const EVENTS_MAX: usize = 64;
-/// How often an unanswered bundle checks whether any put still waits for it, in milliseconds.
+/// A replica may never answer a bundle. At this interval, in milliseconds, the bundles whose puts
+/// have all stopped waiting are dropped.
 const CHECK_MS: u64 = 1_000;
 
 /// The replica that gets an event, and how it applies the event.
@@ -72,7 +74,8 @@ impl Bundles {
         Self { operations: Operations::new(ids), unsent: Vec::new() }
     }
 
-    /// Adds an event for this node's replica. `request` is the number under which its put awaits the outcome.
+    /// Adds a put's event to a bundle for this node's own storage. `request` is the number of the
+    /// put's request to that replica, by which the outcome is later routed back to the put.
     pub(super) fn add_own(&mut self, delivery: Delivery, request: u64, event: Event) {
         self.reserve(delivery, request, event.encoded_len()).for_own_replica.push(event);
     }
@@ -82,12 +85,14 @@ impl Bundles {
         self.reserve(delivery, request, event.len()).for_peer.push(event);
     }
 
-    /// Reserves a place in the replica's latest bundle, or else in a new one.
+    /// Returns the bundle to which the caller must add an event of `bytes` bytes: the replica's
+    /// latest unsent bundle if the event fits in there, and otherwise a new one.
     fn reserve(&mut self, delivery: Delivery, request: u64, bytes: usize) -> &mut Unsent {
         let latest = self.unsent.iter().rposition(|unsent| unsent.delivery.to == delivery.to);
         let has_room = |at: &usize| {
             let unsent = &self.unsent[*at];
-            // Copies travel alone, because one bad copy would fail the whole request.
+            // A copy of an already stamped event (`Mode::Copy`) is never bundled, because a replica
+            // fails a whole request of copies if one of them is bad.
             unsent.delivery == delivery
                 && delivery.mode != Mode::Copy
                 && unsent.requests.len() < EVENTS_MAX
@@ -156,7 +161,7 @@ impl Work for Bundle {
     }
 }
 
-/// Sends events to a replica, as the request with this number.
+/// Sends a bundle's events to this node's storage or to a peer. The answer will carry `number`.
 fn ask_replica(kernel: &mut Kernel, cuts: &mut Cuts, number: u64, unsent: Unsent) {
     let Unsent { delivery: Delivery { to, mode, sync }, for_own_replica, for_peer, .. } = unsent;
     let provenance = Provenance::Write;
