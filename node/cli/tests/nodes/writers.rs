@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use futures_util::future::join_all;
-use starling_client::{Change, Client, Keyspace, TlsFiles};
+use starling_client::{Change, Client, ClientError, Keyspace, TlsFiles};
 use tokio::sync::oneshot;
 
 use crate::harness::cluster::Cluster;
@@ -30,7 +30,7 @@ impl Shared {
         while !self.must_stop.load(Ordering::Relaxed) {
             match keyspace.put(key.clone(), count.to_string()).await {
                 Ok(_) => count += 1,
-                Err(error) if error.is_read_only() => break,
+                Err(error) if is_refused_as_read_only(&error) => break,
                 Err(error) => panic!("{key}: {error}"),
             }
             self.written[writer].fetch_add(1, Ordering::Relaxed);
@@ -38,6 +38,15 @@ impl Shared {
         }
         (key, count)
     }
+}
+
+/// Whether the last attempt of a write was refused as read-only.
+///
+/// If a slow node had not answered the attempt before it, the client reports an unknown outcome
+/// (G32). Nodes refuse such a repetition only after they have searched the sealed log for it, so
+/// this write must be missing from the events too.
+fn is_refused_as_read_only(error: &ClientError) -> bool {
+    error.wire().is_some_and(|refusal| ClientError::Refused(refusal.clone()).is_read_only())
 }
 
 impl Writers {
