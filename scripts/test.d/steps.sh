@@ -65,9 +65,12 @@ prepare() {
   progress ok "$1 in $((SECONDS - started)) s, $(cost_of "$1")"
 }
 
+log_of() { echo "$logs/${1//[ \/]/-}.log"; }
+
 # step NAME COMMAND..
 step() {
-  local log=$logs/${1//[ \/]/-}.log started=$SECONDS code=0 good bad left_out report
+  local log started=$SECONDS code=0 good bad left_out report
+  log=$(log_of "$1")
   progress start "$1"
   measure "$@" >"$log" 2>&1 </dev/null || code=$?
   read -r good bad left_out < <(counts_of "$log" $code)
@@ -86,6 +89,9 @@ step() {
 excerpt() {
   { sed -n '/^failures:$/,$p' "$1" | grep -a . || sed -E '/^ *(Checking|Compiling) /d' "$1"; } | tail -n 300
 }
+
+# The lines of a log that name its failed tests. The summary repeats them, because a CI service may keep only the end of the output.
+failed_tests() { grep -asE '^ *(FAILED|ERROR) |^test .* FAILED$' "$1" | head -n 5 | cut -c 1-2000 || true; }
 
 indent() { sed 's/^/                /'; }
 
@@ -120,7 +126,7 @@ end_steps() {
   echo
   while read -r good bad left_out name; do
     passed=$((passed + good)) failed=$((failed + bad)) skipped=$((skipped + left_out))
-    [ "$bad" = 0 ] || echo "FAILED: $name"
+    [ "$bad" = 0 ] || { echo "FAILED: $name"; failed_tests "$(log_of "$name")" | indent; }
   done <"$logs/counts"
   conclude
 }
