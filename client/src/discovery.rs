@@ -121,6 +121,13 @@ impl Inner {
         _ = tokio::time::timeout(self.config.silence_timeout, adopting).await;
     }
 
+    /// Asks a node for the id of a keyspace. The routing may be behind: a growth, a restore and a
+    /// new creation each give the name to another id.
+    pub(crate) async fn current_id(&self, keyspace: &str) -> Result<Option<u64>, ClientError> {
+        let mut all = self.keyspaces().await?.into_iter().map(|(info, ..)| info);
+        Ok(all.find(|info| info.settings.name.as_str() == keyspace).map(|info| info.id))
+    }
+
     /// Refreshes until this keyspace is known, or known not to exist.
     pub(crate) async fn find_keyspace(&self, keyspace: &str) -> Result<(), ClientError> {
         let deadline = Deadline::after(self.config.request_timeout);

@@ -91,17 +91,17 @@ impl ConsumerGroup {
             let changes = changes.partitions([*partition]).from(appended.version).await?;
             changes.cursor().offsets.get(partition).copied().unwrap_or_default()
         };
-        if self.client.routing().logs(keyspace).is_none() {
-            self.client.find_keyspace(keyspace).await?;
-        }
         let mut pauses = POLLING.pauses();
         loop {
-            // The group may have offsets in an earlier keyspace of this name.
-            let id = self.client.routing().logs(keyspace).map(|(id, _)| id);
-            let is_past = |it: &GroupOffset| {
-                Some(it.id) == id && it.partition == *partition && end <= it.offset
-            };
-            if self.offsets().await?.iter().any(is_past) {
+            let mut offsets = self.offsets().await?;
+            // The topics of a keyspace's envelopes have its name with a suffix.
+            offsets.retain(|it| it.keyspace.starts_with(keyspace.as_str()));
+            offsets.retain(|it| it.partition == *partition && end <= it.offset);
+            if !offsets.is_empty()
+                && let Some(id) = self.client.current_id(keyspace).await?
+                // The group may have offsets in an earlier keyspace of this name.
+                && offsets.iter().any(|it| it.id == id)
+            {
                 return Ok(());
             }
             tokio::time::sleep(pauses.next_pause()).await;

@@ -38,13 +38,21 @@ pub(super) struct Settings {
     pub(super) event_timeout: Option<Duration>,
 }
 
+/// A member's part in one generation of its group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Share {
+    /// The id that the keyspace had when its partitions were assigned; 0 if it did not exist.
+    pub(super) keyspace: u64,
+    pub(super) partitions: Vec<u32>,
+}
+
 /// What the program has to know.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Membership {
     /// It waits for the other members.
     Joining,
     /// It has these partitions.
-    Assigned { member: (Text, u32), partitions: Vec<u32> },
+    Assigned { member: (Text, u32), share: Share },
     /// It must release its partitions.
     Revoked,
     /// The group does not take it.
@@ -128,10 +136,10 @@ impl Member {
     ) -> GroupRefusal {
         loop {
             let problem = match self.join().await {
-                Ok((generation, partitions)) => {
+                Ok((generation, share)) => {
                     let member = (self.id.clone(), generation);
-                    let is_empty = partitions.is_empty();
-                    updates.send_replace(Membership::Assigned { member, partitions });
+                    let is_empty = share.partitions.is_empty();
+                    updates.send_replace(Membership::Assigned { member, share });
                     let ended = self.stay(generation).await;
                     // An earlier release may have come too late.
                     while released.try_recv().is_ok() {}
@@ -168,8 +176,22 @@ impl Member {
         }
     }
 
-    /// Joins the next generation. Returns it with this member's partitions.
-    pub(super) async fn join(&mut self) -> Result<(u32, Vec<u32>), ClientError> {
+    /// Joins the next generation. Returns it with this member's share.
+    pub(super) async fn join(&mut self) -> Result<(u32, Share), ClientError> {
+        let mut before = self.client.current_id(&self.settings.keyspace).await?;
+        loop {
+            let (generation, partitions) = self.get_assignment().await?;
+            let after = self.client.current_id(&self.settings.keyspace).await?;
+            if after == before {
+                return Ok((generation, Share { keyspace: after.unwrap_or(0), partitions }));
+            }
+            // The keyspace was replaced meanwhile, so the assignment may lack its new partitions.
+            before = after;
+        }
+    }
+
+    /// Takes part in one rebalance. Returns its generation, and this member's partitions.
+    async fn get_assignment(&mut self) -> Result<(u32, Vec<u32>), ClientError> {
         let Settings { group, keyspace, instance, session, rebalance, .. } = &self.settings;
         let ms = |time: Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
         let metadata = assign::subscription(keyspace).into();

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use starling_wire::{GroupRefusal, GroupRequest, Text};
+use starling_wire::{ErrorCode, GroupRefusal, GroupRequest, Text};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
@@ -31,7 +31,7 @@ use crate::time;
 pub(crate) use admin::list;
 pub use admin::{ConsumerGroup, GroupInfo};
 use coordinator::{ask, noted_offsets};
-use member::{Member, Membership, Settings};
+use member::{Member, Membership, Settings, Share};
 pub use remote::Assignment;
 
 /// How often processed events are committed.
@@ -117,7 +117,7 @@ impl Group {
     /// [`ClientError::Refused`] if there is no such keyspace; another [`ClientError`] if a request
     /// fails.
     pub async fn join(self) -> Result<GroupStream, ClientError> {
-        let id = self.keyspace_id().await?;
+        self.check_keyspace().await?;
         let (updates, membership) = watch::channel(Membership::Joining);
         let (released, releases) = mpsc::channel(1);
         let member = Member::new(self.client.clone(), self.settings.clone(), Text::default());
@@ -125,13 +125,12 @@ impl Group {
         let task = tokio::spawn(member.run(updates, releases, busy_since.subscribe()));
         Ok(GroupStream {
             group: self,
-            id,
             task,
             membership,
             released,
             busy_since,
             member: None,
-            assigned: Vec::new(),
+            assigned: None,
             changes: None,
             committed: BTreeMap::new(),
             commit_at: time::now() + COMMIT_INTERVAL,
@@ -143,24 +142,15 @@ impl Group {
         if self.once { changes.once() } else { changes }
     }
 
-    async fn keyspace_id(&self) -> Result<u64, ClientError> {
-        Ok(self
-            .changes()
-            .from(Start::Earliest)
-            .follow(false)
-            .partitions([0])
-            .await?
-            .cursor()
-            .keyspace)
+    /// Fails if there is no such keyspace.
+    async fn check_keyspace(&self) -> Result<(), ClientError> {
+        self.changes().from(Start::Earliest).follow(false).partitions([0]).await.map(drop)
     }
 
-    /// Returns where a member starts in these partitions of the keyspace `id`, and the offsets that
-    /// the group has committed in them.
-    async fn start(
-        &self,
-        id: u64,
-        partitions: &[u32],
-    ) -> Result<(Checkpoint, BTreeMap<u32, u64>), ClientError> {
+    /// Returns where a member starts in the partitions of its share, and the offsets that the group
+    /// has committed in them.
+    async fn start(&self, share: &Share) -> Result<(Checkpoint, BTreeMap<u32, u64>), ClientError> {
+        let (id, partitions) = (share.keyspace, &share.partitions);
         let known = ConsumerGroup::new(self.client.clone(), self.settings.group.0.clone())
             .offsets()
             .await?;
@@ -187,8 +177,6 @@ impl Group {
 #[derive(Debug)]
 pub struct GroupStream {
     group: Group,
-    /// The keyspace's id.
-    id: u64,
     task: JoinHandle<()>,
     membership: watch::Receiver<Membership>,
     /// Tells the membership task that the consumer has stopped processing its partitions.
@@ -198,10 +186,17 @@ pub struct GroupStream {
     /// The id and generation that commits are made with.
     member: Option<(Text, u32)>,
     /// Partitions that were assigned to this member, and that it has not begun to read yet.
-    assigned: Vec<u32>,
+    assigned: Option<Share>,
     changes: Option<ChangeStream>,
     committed: BTreeMap<u32, u64>,
     commit_at: Instant,
+}
+
+/// The error of a member whose subscription has ended for good, as it does when its keyspace is
+/// dropped.
+fn ended() -> ClientError {
+    let problem = "this member cannot read its keyspace any more: join the group again";
+    ClientError::refused(ErrorCode::KeyspaceDropped, problem)
 }
 
 impl GroupStream {
@@ -218,8 +213,8 @@ impl GroupStream {
                 self.commit_at = time::now() + COMMIT_INTERVAL;
                 self.commit_if_member().await?;
             }
-            if !self.assigned.is_empty() {
-                self.begin().await?;
+            if let Some(share) = self.assigned.clone() {
+                self.begin(share).await?;
             }
             let event = async {
                 match &mut self.changes {
@@ -236,18 +231,17 @@ impl GroupStream {
                         _ if changed.is_err() => return Err(ClientError::Closed),
                         Membership::Joining => {}
                         Membership::Revoked => self.release().await?,
-                        Membership::Assigned { member, partitions } => {
+                        Membership::Assigned { member, share } => {
                             self.member = Some(member);
-                            self.assigned = partitions;
+                            self.assigned = Some(share).filter(|it| !it.partitions.is_empty());
                             self.changes = None;
                         }
                     }
                 }
                 event = event => {
-                    if let Some(event) = event? {
-                        self.note_busy(true);
-                        return Ok(event);
-                    }
+                    let event = event?.ok_or_else(ended)?;
+                    self.note_busy(true);
+                    return Ok(event);
                 }
                 () = sleep_until(self.commit_at) => {}
             }
@@ -271,12 +265,11 @@ impl GroupStream {
     }
 
     /// Starts to read the assigned partitions at the group's committed offsets.
-    async fn begin(&mut self) -> Result<(), ClientError> {
-        let (from, committed) = self.group.start(self.id, &self.assigned).await?;
+    async fn begin(&mut self, share: Share) -> Result<(), ClientError> {
+        let (from, committed) = self.group.start(&share).await?;
         self.committed = committed;
-        self.changes =
-            Some(self.group.changes().partitions(self.assigned.clone()).resume(from).await?);
-        self.assigned.clear();
+        self.changes = Some(self.group.changes().partitions(share.partitions).resume(from).await?);
+        self.assigned = None;
         Ok(())
     }
 
@@ -285,7 +278,7 @@ impl GroupStream {
         let committed = self.commit_if_member().await;
         self.changes = None;
         self.member = None;
-        self.assigned.clear();
+        self.assigned = None;
         // The membership task may have ended already.
         let _ = self.released.try_send(());
         committed

@@ -29,9 +29,9 @@ impl Group {
     /// Joins the next generation. `member` is the id in the last one, or empty.
     #[doc(hidden)] // for HTTP
     pub async fn join_once(self, member: String) -> Result<Assignment, ClientError> {
-        let id = self.keyspace_id().await?;
+        self.check_keyspace().await?;
         let mut member = Member::new(self.client.clone(), self.settings.clone(), Text(member));
-        let (generation, partitions) = loop {
+        let (generation, share) = loop {
             match member.join().await {
                 Err(ClientError::Group {
                     refusal: GroupRefusal::Rebalancing | GroupRefusal::OldGeneration,
@@ -43,8 +43,8 @@ impl Group {
                 joined => break joined?,
             }
         };
-        let (from, _) = self.start(id, &partitions).await?;
-        Ok(Assignment { member: member.id.0, generation, partitions, from })
+        let (from, _) = self.start(&share).await?;
+        Ok(Assignment { member: member.id.0, generation, partitions: share.partitions, from })
     }
 }
 

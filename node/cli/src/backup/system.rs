@@ -99,13 +99,21 @@ pub(super) async fn restore_groups(
             client.keyspace(GROUPS).put(records::topic_key(restore.id()), settings.clone()).await?;
         }
     }
-    let mut restored = BTreeSet::new();
     // A group of a keyspace that is replaced would be left with the offsets of the old one.
     let is_replacing =
         keyspaces.iter().any(|it| matches!(it.replaces, Some(Replaced::ReadOnly(_))));
-    'groups: for (group, [added, overwritten]) in offsets(values, keyspaces) {
-        // A growth may be repeated, and needs the offset of a parent until all its children have it.
-        for offsets in added.chunks(OFFSETS_MAX).chain(overwritten.chunks(OFFSETS_MAX)) {
+    let groups = offsets(values, keyspaces);
+    let mut restored: BTreeSet<String> = groups.keys().cloned().collect();
+    // The added partitions of all groups come first. A growth that finds a member can then be repeated
+    // or given up, because no offset is overwritten yet. And nodes admit no member to a group that has
+    // such offsets, so none can get in the way of the rest.
+    let added = groups.iter().map(|(group, [added, _])| (group, added));
+    let overwritten = groups.iter().map(|(group, [_, overwritten])| (group, overwritten));
+    for (group, offsets) in added.chain(overwritten) {
+        for offsets in offsets.chunks(OFFSETS_MAX) {
+            if !restored.contains(group) {
+                break;
+            }
             match client.group(group.as_str()).commit(offsets.to_vec()).await {
                 Err(ClientError::Group { refusal: GroupRefusal::NotEmpty, .. }) if is_replacing => {
                     return Err(Failure::Usage(format!(
@@ -115,12 +123,11 @@ pub(super) async fn restore_groups(
                 }
                 Err(error @ ClientError::Group { refusal: GroupRefusal::NotEmpty, .. }) => {
                     out.complain(&format!("its offsets are left out, because {error}"));
-                    continue 'groups;
+                    restored.remove(group);
                 }
                 committed => committed?,
             }
         }
-        restored.insert(group);
     }
     Ok(restored)
 }

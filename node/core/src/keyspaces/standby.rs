@@ -71,6 +71,15 @@ impl Keyspaces {
         self.by_id.values().filter_map(|it| Some((it, it.lifecycle.standby?)))
     }
 
+    /// Whether this id is that of a hidden copy which will take the place of a live keyspace when its
+    /// growth ends.
+    pub(crate) fn is_successor(&self, id: KeyspaceId) -> bool {
+        self.standbys().any(|(hidden, _)| {
+            hidden.id == id
+                && self.get(&hidden.settings.name).is_some_and(|it| hidden.is_successor_of(it))
+        })
+    }
+
     /// The phase of the successor of a live keyspace, if it has one.
     pub(super) fn phase_of_successor(&self, keyspace: &Keyspace) -> Option<StandbyPhase> {
         let hidden = self.restoring(&keyspace.settings.name)?;

@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use starling_client::{Change, ChangesEvent, QueueSetting, RequestId, Start};
+use starling_client::{
+    Change, ChangesEvent, GroupOffset, GroupStream, QueueSetting, RequestId, Start,
+};
 
 use super::{cluster_of, json, log, put};
-use crate::harness::cluster::fails;
+use crate::harness::cluster::{Cluster, fails};
 use crate::harness::{in_time, until};
 use crate::http_data::ask;
 use crate::queues::{errors, key_of, next, take};
@@ -214,4 +216,76 @@ async fn a_growth_waits_for_a_member_without_commits_but_not_for_an_idle_worker(
     assert_eq!(ask(&cluster.nodes[&1], &format!("{changes}&partition=3"), &[], "").await.0, 200);
     orders.put("second", "").await.unwrap();
     assert_eq!(waiting.await.unwrap(), "second");
+}
+
+/// A node whose keyspace `orders` has one event that the group `billing` has committed, and one that it
+/// has not.
+fn cluster_with_a_backlog() -> Cluster {
+    let cluster = cluster_of(1);
+    cluster.succeeds("keyspace create orders -p 1");
+    cluster.succeeds("put -k orders processed value");
+    cluster.succeeds("groups reset billing -k orders --to latest");
+    cluster.succeeds("put -k orders backlog value");
+    cluster
+}
+
+/// The keys of all events that a member gets within two seconds of its first one.
+async fn keys_read_by(mut member: GroupStream) -> Vec<String> {
+    let mut events = vec![in_time(member.next()).await.unwrap()];
+    while let Ok(event) = tokio::time::timeout(Duration::from_secs(2), member.next()).await {
+        events.push(event.unwrap());
+    }
+    let key_of_event = |event| match event {
+        ChangesEvent::Change(change) => String::from_utf8_lossy(&change.key).into_owned(),
+        other => panic!("{other:?}"),
+    };
+    events.into_iter().map(key_of_event).collect()
+}
+
+#[tokio::test]
+async fn a_group_goes_on_through_a_client_that_has_not_heard_of_the_growth() {
+    let cluster = cluster_with_a_backlog();
+    let client = cluster.client().await;
+    cluster.succeeds("keyspace grow orders -p 4");
+    let member = client.keyspace("orders").group("billing").join().await.unwrap();
+    assert_eq!(keys_read_by(member).await, ["backlog"]);
+}
+
+#[tokio::test]
+async fn a_member_that_comes_back_during_the_last_step_waits_for_its_end() {
+    let cluster = cluster_with_a_backlog();
+    let client = cluster.client().await;
+    let mut other = client.keyspace("orders").group("other").join().await.unwrap();
+    in_time(other.next()).await.unwrap();
+    fails(&cluster.run("keyspace grow orders -p 4"), 11, "group other");
+    other.close().await.unwrap();
+
+    // This is how a command that is killed in its last step can leave the group.
+    let id = client.standbys().await.unwrap()[0].keyspace.id;
+    let copied =
+        GroupOffset { keyspace: "orders".into(), id, partition: 1, offset: 1, note: "".into() };
+    client.group("billing").commit(vec![copied]).await.unwrap();
+    let mut member = client.keyspace("orders").group("billing").join().await.unwrap();
+    let early = tokio::time::timeout(Duration::from_secs(2), member.next()).await;
+    assert!(early.is_err(), "{early:?}");
+    cluster.succeeds("keyspace grow orders -p 4");
+    assert_eq!(keys_read_by(member).await, ["backlog"]);
+}
+
+#[tokio::test]
+async fn a_group_is_not_confused_with_its_offsets_in_a_dropped_keyspace() {
+    let cluster = cluster_with_a_backlog();
+    let client = cluster.client().await;
+    let mut member = client.keyspace("orders").group("billing").join().await.unwrap();
+    in_time(member.next()).await.unwrap();
+    let unaware = cluster.client().await;
+    cluster.succeeds("keyspace drop orders --yes");
+    cluster.succeeds("keyspace create orders -p 1");
+
+    let appended = unaware.keyspace("orders").append("new").events([""]).await.unwrap();
+    let group = unaware.group("billing");
+    assert!(!group.wait_for(&appended, Duration::from_millis(500)).await.unwrap());
+    for _ in 0..2 {
+        in_time(member.next()).await.unwrap_err();
+    }
 }

@@ -1,11 +1,13 @@
 //! Carries out the requests of clients, once this node coordinates their group.
 
+use starling_storage::KeyspaceId;
 use starling_wire::{GroupRefusal, GroupRequest, GroupResponse, Response};
 
 use super::fenced::Action;
 use super::instances::Arrival;
 use super::members::Join;
-use super::{Asked, Groups, records, refuse};
+use super::{Asked, Group, Groups, records, refuse};
+use crate::base::error::Refusal;
 use crate::clock::instant::earlier;
 use crate::consumers::state_table::write;
 use crate::runtime::kernel::Kernel;
@@ -31,6 +33,9 @@ impl Groups {
         let Some(known) = self.open.get_mut(group) else {
             return refuse(kernel, client, GroupRefusal::Moved(None));
         };
+        if matches!(request, GroupRequest::Join { .. }) && is_amid_growth(kernel, known) {
+            return kernel.refuse(client, Refusal::Growing);
+        }
         if is_use(&request) {
             known.note_used(kernel);
         }
@@ -103,6 +108,15 @@ impl Groups {
             self.send(write(key, value, attributes, None));
         }
     }
+}
+
+/// Whether a growth has begun to move the group's offsets to a keyspace that clients do not see yet.
+/// A member would find no offsets in the keyspace that it sees, and its commits would replace the
+/// moved ones.
+fn is_amid_growth(kernel: &Kernel, group: &Group) -> bool {
+    let mut offsets = group.offsets.values();
+    kernel.keyspaces.standbys().next().is_some()
+        && offsets.any(|(_, offset)| kernel.keyspaces.is_successor(KeyspaceId(offset.id)))
 }
 
 /// Whether a request shows that its group is in use, unlike the queries of operators.
