@@ -26,6 +26,8 @@ pub(in crate::life) enum Fate {
 pub(in crate::life) struct Jobs {
     /// By partition and offset.
     pub(in crate::life) fates: BTreeMap<(u32, u64), Fate>,
+    /// The keys of those jobs. The model of the keyspace learns the offset of a write only at a check.
+    keys: BTreeMap<(u32, u64), Bytes>,
     /// The offset of the job of each write that was handed out, by the write's serial number. The log
     /// may drop that event before any other reader has seen it.
     of_writes: BTreeMap<usize, u64>,
@@ -38,15 +40,13 @@ pub(in crate::life) struct Jobs {
 
 impl Jobs {
     /// Moves the jobs to the places that they have once their keyspace has grown.
-    pub(in crate::life) fn split(
-        &mut self,
-        places_of: impl Fn((u32, u64)) -> Vec<(u32, u64)>,
-        partition_of: impl Fn(&[u8]) -> u32,
-    ) {
-        let Self { fates, repeats, latest, .. } = self;
-        let moved = |(place, fate)| places_of(place).into_iter().map(move |it| (it, fate));
-        *fates = std::mem::take(fates).into_iter().flat_map(moved).collect();
-        *repeats = repeats.iter().copied().flat_map(&places_of).collect();
+    pub(in crate::life) fn split(&mut self, partition_of: impl Fn(&[u8]) -> u32) {
+        let Self { fates, keys, repeats, latest, .. } = self;
+        let before = std::mem::take(keys);
+        let moved = |place: (u32, u64)| (partition_of(&before[&place]), place.1);
+        *fates = fates.iter().map(|(place, fate)| (moved(*place), *fate)).collect();
+        *keys = before.iter().map(|(place, key)| (moved(*place), key.clone())).collect();
+        *repeats = repeats.iter().copied().map(moved).collect();
         let by_child =
             |((_, key), offset): ((u32, Bytes), u64)| ((partition_of(&key), key), offset);
         *latest = std::mem::take(latest).into_iter().map(by_child).collect();
@@ -76,6 +76,7 @@ pub(in crate::life) fn hand_out(
     let place = format!("the job at offset {offset} of partition {partition}");
     identify(space, &job.event).map_err(|problem| problem.at(&place))?;
     ensure(is_job(job), || format!("{place} repeats a write, and is hidden"))?;
+    space.jobs.keys.insert((partition, offset), key.clone());
     let fate = space.jobs.fates.insert((partition, offset), Fate::Unfinished(job.event.serial));
     ensure(!matches!(fate, Some(Fate::Done | Fate::Dead)), || {
         format!("{place} was finished, and comes again")

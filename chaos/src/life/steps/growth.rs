@@ -1,7 +1,5 @@
 //! Keyspaces get more partitions, or become ordered.
 
-use std::collections::BTreeMap;
-
 use futures_util::future::try_join_all;
 use rand::seq::IteratorRandom;
 use starling_client::{KeyspaceDefinition, KeyspaceSettings};
@@ -71,22 +69,15 @@ impl Space {
         let grown = KeyspaceDefinition::new(settings).with_ttl(self.definition.ttl());
         let is_compacted = self.definition.has_compacted_log();
         self.definition = if is_compacted { grown.with_compacted_log() } else { grown };
-        let mut heirs = BTreeMap::new();
         for record in &mut self.records {
-            let child = self.definition.partition_of(record.key.as_deref().unwrap_or_default());
-            let offsets = record.events.iter().copied().chain(record.offset);
-            heirs.extend(offsets.map(|offset| ((record.partition, offset), child)));
-            record.partition = child;
+            record.partition =
+                self.definition.partition_of(record.key.as_deref().unwrap_or_default());
         }
         let children = |parent: u32| (parent..partitions).step_by(parents as usize);
         let in_all = |(parent, offset)| children(parent).map(move |child| (child, offset));
         self.commits = std::mem::take(&mut self.commits).into_iter().flat_map(in_all).collect();
         let erased = std::mem::take(&mut self.erased_offsets);
         self.erased_offsets = erased.into_iter().flat_map(in_all).collect();
-        let places_of = |place: (u32, u64)| match heirs.get(&place) {
-            Some(child) => vec![(*child, place.1)],
-            None => in_all(place).collect(),
-        };
-        self.jobs.split(places_of, |key| self.definition.partition_of(key));
+        self.jobs.split(|key| self.definition.partition_of(key));
     }
 }
