@@ -99,7 +99,7 @@ impl Queue {
     /// # Errors
     /// A [`ClientError`] if a request is refused or times out. Some letters may be retried then.
     pub async fn retry_dead(&self, places: &[(u32, u64)]) -> Result<u32, ClientError> {
-        let partitions = self.describe().await?.partitions;
+        let partitions = self.progress().await?.partitions;
         let mut events = Box::pin(Events::open(&self.shared)).await?;
         let in_order: BTreeSet<(u32, u64)> = places.iter().copied().collect();
         let mut in_log = Vec::new();

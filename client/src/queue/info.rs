@@ -2,6 +2,8 @@
 
 use starling_wire::{JobFilter, QueueGaps, QueueProgress, QueueSettings};
 
+use crate::changes::LogCursor;
+
 /// What [`Queue::describe`](super::Queue::describe) returns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -18,6 +20,21 @@ impl QueueInfo {
     /// The number of unfinished jobs in all partitions.
     pub fn backlog(&self) -> u64 {
         self.partitions.iter().map(|partition| partition.backlog).sum()
+    }
+
+    /// Whether the queue knows of all offsets up to these ends of the logs.
+    pub(super) fn reaches(&self, ends: &LogCursor) -> bool {
+        self.partitions.iter().all(|partition| partition.unknown_offsets(ends) == 0)
+    }
+
+    /// Adds the offsets up to these ends that the queue does not know of, as events that it has not read.
+    pub(super) fn extended_to(mut self, ends: &LogCursor) -> Self {
+        for partition in &mut self.partitions {
+            let unknown = partition.unknown_offsets(ends);
+            partition.end += unknown;
+            partition.backlog += unknown;
+        }
+        self
     }
 }
 
@@ -56,6 +73,10 @@ pub struct QueuePartition {
 }
 
 impl QueuePartition {
+    fn unknown_offsets(&self, ends: &LogCursor) -> u64 {
+        ends.offsets.get(&self.partition).map_or(0, |end| end.saturating_sub(self.end))
+    }
+
     pub(super) fn of(progress: &QueueProgress, gaps: QueueGaps) -> Self {
         Self {
             partition: progress.partition,

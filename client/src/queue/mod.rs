@@ -17,12 +17,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime};
 
+use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_wire::{
     ErrorCode, JOB_ERROR_SIZE_MAX, JobFilter, JobReceipt, List, QUEUE_BATCH_MAX, QueueRequest,
     QueueResponse, QueueSetting, QueueSettings, Request, Response, Text, Verdict,
 };
 
 use crate::call::{Call, Target};
+use crate::changes::{Changes, LogCursor};
 use crate::error::ClientError;
 use crate::inner::Inner;
 use crate::keyspace::Keyspace;
@@ -141,11 +143,42 @@ impl Queue {
         settings_of(self.ask(QueueRequest::Alter(settings.to_vec().into())).await?)
     }
 
-    /// Returns the settings of the queue, and how far it is in each partition.
+    /// Returns the settings of the queue, and how far it is in each partition. A backlog of 0 means
+    /// that the queue has passed every write that was acknowledged, and not as late, before this call.
     ///
     /// # Errors
-    /// A [`ClientError`] if the request is refused or times out.
+    /// A [`ClientError`] if a request is refused or times out.
     pub async fn describe(&self) -> Result<QueueInfo, ClientError> {
+        let info = self.progress().await?;
+        if info.backlog() > 0 {
+            return Ok(info);
+        }
+        // A put is acknowledged before it is in the log, and the node that serves a partition may be
+        // behind the other replicas.
+        let ends = match Box::pin(self.confirmed_ends()).await {
+            Ok(ends) => ends,
+            // The user may not read the keyspace, or it was dropped just now.
+            Err(ClientError::Refused(_)) => return Ok(info),
+            Err(error) => return Err(error),
+        };
+        if info.reaches(&ends) {
+            return Ok(info);
+        }
+        Ok(self.progress().await?.extended_to(&ends))
+    }
+
+    /// Where the logs end once they have all writes that were acknowledged so far.
+    async fn confirmed_ends(&self) -> Result<LogCursor, ClientError> {
+        let changes = Changes::new(self.shared.client.clone(), self.shared.keyspace.0.clone());
+        // No event has this stamp, so the stream returns none.
+        let after_all = Stamp::new(HybridTime::MAX, NodeId(0));
+        let mut changes = changes.from(after_all).follow(false).await?;
+        while changes.next().await?.is_some() {}
+        Ok(changes.cursor())
+    }
+
+    /// What the nodes that serve the queue know of it.
+    async fn progress(&self) -> Result<QueueInfo, ClientError> {
         let (settings, partitions, gaps, filter) = match self.ask(QueueRequest::Describe).await? {
             QueueResponse::Described { settings, partitions } => {
                 (settings, partitions, Vec::new(), JobFilter::new())
@@ -173,7 +206,7 @@ impl Queue {
     /// [`ClientError`] if the request times out. Some partitions may be rewound then, so repeat it.
     pub async fn rewind(&self, to: SystemTime) -> Result<(), ClientError> {
         // The nodes would rewind the other partitions, and wait for this one until the request times out.
-        let QueueInfo { settings, partitions, .. } = self.describe().await?;
+        let QueueInfo { settings, partitions, .. } = self.progress().await?;
         if settings.is_paused && partitions.iter().any(|partition| partition.leased > 0) {
             let problem = "workers still have jobs: rewind the queue once it shows none as leased";
             return refuse(ErrorCode::OutOfBounds, problem);

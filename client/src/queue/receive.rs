@@ -131,7 +131,7 @@ impl Receive {
         if self.create.unwrap_or(!self.queue.shared.is_seen.load(Ordering::Relaxed)) {
             self.queue.create(&[]).await.map(drop)
         } else {
-            self.queue.describe().await.map(drop)
+            self.queue.progress().await.map(drop)
         }
     }
 }

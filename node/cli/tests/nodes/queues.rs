@@ -320,3 +320,18 @@ async fn workers_go_on_after_their_node_is_killed() {
         assert_eq!(worked.unwrap().unconfirmed, 0);
     }
 }
+
+#[tokio::test]
+async fn the_backlog_has_a_put_that_is_not_in_the_log_yet() {
+    let cluster = crate::backups::cluster_of(3);
+    let client = cluster.client().await;
+    // The first cut of a new log takes longest, so each round has a keyspace of its own.
+    for round in 0..5 {
+        let orders = keyspace_with(&client, &format!("orders-{round}"), &[]).await;
+        let queue = orders.queue("mail");
+        queue.create(&[]).await.unwrap();
+        let written = orders.put("ada", "").await.unwrap();
+        let backlog = queue.describe().await.unwrap().backlog();
+        assert!(written.late || backlog > 0, "round {round}");
+    }
+}
