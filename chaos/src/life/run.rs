@@ -121,9 +121,10 @@ impl Life<'_> {
 
     /// Takes a step while the bank and the shop trade.
     async fn take_beside(&mut self, step: Step, bank: &mut Bank) -> Outcome {
+        bank.has_holes |= matches!(step, Step::Grow | Step::Failover);
         // These steps replace the cluster, and with it the tellers' client.
         if matches!(step, Step::Restore | Step::Lose | Step::Move | Step::Failover) {
-            bank.change_cluster();
+            bank.begin_restorable_time();
             return self.take(step).await;
         }
         let (client, is_over) = (self.access.client.clone(), Cell::new(false));
@@ -146,6 +147,16 @@ impl Life<'_> {
         )?;
         if matches!(step, Step::Backup | Step::Prune) {
             bank.drill(self.cluster, &client, None).await?;
+            if bank.has_holes {
+                // The step may have taken a whole backup, which then restores no earlier moment.
+                bank.begin_restorable_time();
+                is_over.set(false);
+                let ending = async {
+                    tokio::time::sleep(TELLERS_LEAD).await;
+                    is_over.set(true);
+                };
+                tokio::join!(Box::pin(bank.trade(&client, step, &is_over)), ending).0?;
+            }
             self.back_up().await?;
             let at_ms = bank.draw_moment();
             bank.drill(self.cluster, &client, at_ms).await?;

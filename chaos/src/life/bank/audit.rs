@@ -137,9 +137,9 @@ impl Bank {
 
     /// The time of the first event of a recent transfer. Its other events may come later.
     ///
-    /// The transfer is one of the present cluster, whose backups begin when its keyspaces were restored.
+    /// The transfer is one whose moment the backups can restore.
     pub(in crate::life) fn draw_moment(&mut self) -> Option<u64> {
-        let recent = self.done.range(self.inherited + 1..).rev().take(RECENT);
+        let recent = self.done.range(self.unrestorable + 1..).rev().take(RECENT);
         recent.map(|(_, ms)| *ms).filter(|ms| *ms > 0).choose(&mut self.random)
     }
 
@@ -187,7 +187,7 @@ mod tests {
         let mut bank = Bank::new(1);
         transfer(&mut bank, 100);
         assert_eq!(bank.draw_moment(), Some(100));
-        bank.change_cluster();
+        bank.begin_restorable_time();
         assert_eq!(bank.draw_moment(), None);
         transfer(&mut bank, 200);
         assert!((0..20).all(|_| bank.draw_moment() == Some(200)));

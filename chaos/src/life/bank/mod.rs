@@ -38,10 +38,12 @@ pub(super) struct Bank {
     serial: u64,
     /// By number, the transfers that have happened, with the time of their first event in milliseconds.
     done: BTreeMap<u64, u64>,
-    /// The transfers up to this number were made in clusters that have been replaced since.
-    inherited: u64,
+    /// The transfers up to this number are from before the times that the backups can restore.
+    unrestorable: u64,
     /// The transfers whose receipts were handed out as jobs.
     jobs: BTreeSet<u64>,
+    /// Whether a growth or a failover has left offsets without events in its logs.
+    pub(super) has_holes: bool,
 }
 
 impl Bank {
@@ -70,12 +72,19 @@ impl Bank {
 
     fn new(seed: u64) -> Self {
         let random = ChaCha8Rng::seed_from_u64(seed);
-        Self { random, serial: 0, done: BTreeMap::new(), inherited: 0, jobs: BTreeSet::new() }
+        Self {
+            random,
+            serial: 0,
+            done: BTreeMap::new(),
+            unrestorable: 0,
+            jobs: BTreeSet::new(),
+            has_holes: false,
+        }
     }
 
-    /// Records that the bank is restored into a new cluster.
-    pub(super) fn change_cluster(&mut self) {
-        self.inherited = self.serial;
+    /// Records that the backups from now on cannot restore the moments of the transfers so far.
+    pub(super) fn begin_restorable_time(&mut self) {
+        self.unrestorable = self.serial;
     }
 
     /// What one replica may keep for the bank.
