@@ -56,6 +56,15 @@ pub(crate) struct LogExtent {
     pub(crate) bound: u64,
 }
 
+/// A frame that a log repeats very often, and whose records are all the same. A walk recognizes it
+/// without decompressing it, and visits only its last record.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Filler {
+    /// The compressed payload of the frame.
+    pub(crate) frame: &'static [u8],
+    pub(crate) record: &'static [u8],
+}
+
 /// Walks the log in `dir`. `None` if it has no segments.
 ///
 /// # Errors
@@ -65,6 +74,17 @@ pub(crate) fn walk_log(
     disk: &dyn Disk,
     dir: &str,
     kind: LogKind,
+    visit: impl FnMut(LogItem<'_>) -> Result<(), Error>,
+) -> Result<Option<LogExtent>, Error> {
+    walk_filled_log(disk, dir, kind, None, visit)
+}
+
+/// As [`walk_log`], for a log that may have a [`Filler`].
+pub(crate) fn walk_filled_log(
+    disk: &dyn Disk,
+    dir: &str,
+    kind: LogKind,
+    filler: Option<Filler>,
     mut visit: impl FnMut(LogItem<'_>) -> Result<(), Error>,
 ) -> Result<Option<LogExtent>, Error> {
     let names = disk.list(dir).map_err(Error::io("list", dir))?;
@@ -92,7 +112,7 @@ pub(crate) fn walk_log(
         if matches!(before, End::At(until) if known.bound < until) {
             visit(LogItem::Hole { path: &path, from: known.bound, to: first })?;
         }
-        let (next, bound) = walk_segment(&segment, end, &mut visit)?;
+        let (next, bound) = walk_filled_segment(&segment, end, filler, &mut visit)?;
         known.segments += 1;
         known.next = next.max(known.next);
         known.bound = bound.max(known.bound);
@@ -119,6 +139,15 @@ pub(crate) fn walk_segment(
     end: End,
     visit: &mut impl FnMut(LogItem<'_>) -> Result<(), Error>,
 ) -> Result<(u64, u64), Error> {
+    walk_filled_segment(segment, end, None, visit)
+}
+
+fn walk_filled_segment(
+    segment: &Segment,
+    end: End,
+    filler: Option<Filler>,
+    visit: &mut impl FnMut(LogItem<'_>) -> Result<(), Error>,
+) -> Result<(u64, u64), Error> {
     let path = segment.path.as_str();
     let (mut offset, mut number) = (SEGMENT_HEADER_SIZE as u64, segment.head.first);
     let (mut next, mut bound) = (number, number);
@@ -135,6 +164,14 @@ pub(crate) fn walk_segment(
                 return Ok((next, bound));
             }
             let offset = frames.offset;
+            if let Some(filler) = filler.filter(|it| frames.skip_if(it.frame)) {
+                let payload = Bytes::from_static(filler.record);
+                let record = &Record { number: frames.number - 1, payload };
+                visit(LogItem::Record { path, offset, record })?;
+                (next, checked) = (frames.number, offset);
+                bound = bound.max(next);
+                continue;
+            }
             match frames.next_frame() {
                 Ok(Some(frame)) => {
                     walk_frame(path, offset, &frame, visit)?;

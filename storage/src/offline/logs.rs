@@ -9,8 +9,10 @@ use super::Extent;
 use super::examine::{Examiner, LogFacts, NO_START, list_if_present};
 use crate::changes::index::{IndexHead, IndexPlace, read_head};
 pub(super) use crate::dirs::CHANGES_DIR;
-use crate::log::{End, LogItem, LogKind, Record, Segment, segment_path, segments_in, walk_log};
-use crate::partition_log::{ARCHIVE_DIR, archive_index, archived_event};
+use crate::log::{
+    End, LogItem, LogKind, Record, Segment, segment_path, segments_in, walk_filled_log,
+};
+use crate::partition_log::{ARCHIVE_DIR, archive_filler, archive_index, archived_event};
 use crate::wal::record::WalRecord;
 use crate::{Disk, Error, Event, changes, packed, small_file};
 
@@ -33,7 +35,8 @@ impl Examiner<'_> {
     ) -> Result<(LogFacts, Extent), Error> {
         let mut facts = LogFacts::default();
         let mut extent = Extent::default();
-        let walked = walk_log(self.disk, dir, kind, |item| {
+        let filler = (kind == LogKind::Archive).then(archive_filler);
+        let walked = walk_filled_log(self.disk, dir, kind, filler, |item| {
             match item {
                 LogItem::Segment { path, bytes } => {
                     (self.progress)(path, self.report.bytes);

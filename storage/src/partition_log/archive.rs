@@ -50,6 +50,7 @@ pub(crate) use record::decode;
 #[cfg(test)]
 pub(crate) use record::encode;
 pub use removed_tail::RemovedTail;
+pub(crate) use segment::filler;
 pub(super) use store::Store;
 
 /// The directory of all archives.

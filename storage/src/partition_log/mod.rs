@@ -47,7 +47,9 @@ use crate::erasures::Erasures;
 use crate::log::Kept;
 use crate::{Config, DamageLog, Disk, Error, FoundBy, LogPolicy, LogsConfig, Lsn};
 use archive::Archive;
-pub(crate) use archive::{ArchiveJob, DIR as ARCHIVE_DIR, decode as archived_event};
+pub(crate) use archive::{
+    ArchiveJob, DIR as ARCHIVE_DIR, decode as archived_event, filler as archive_filler,
+};
 pub use archive::{Lack, RemovedTail};
 pub use census::Audience;
 pub(crate) use codec::{Followed, LogRecord, Run};

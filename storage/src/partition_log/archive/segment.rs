@@ -40,6 +40,11 @@ const EMPTY_FRAME_BYTES: u64 = 180;
 /// The most holes in a row that one read passes in whole frames.
 const HOLES_MAX: usize = 32;
 
+/// The frame of which long holes consist. A failover leaves 16 million empty offsets in each log.
+pub(crate) fn filler() -> crate::log::Filler {
+    crate::log::Filler { frame: &EMPTY_PAYLOAD, record: &REMOVED }
+}
+
 /// The description of a segment file that is kept in memory. The event at offset n is record n + 1
 /// of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -370,6 +375,7 @@ impl SegmentWriter {
 mod tests {
     use super::*;
     use crate::SimDisk;
+    use crate::log::{LogItem, walk_filled_log};
 
     #[test]
     fn a_long_hole_takes_few_reads_and_counts_for_no_size() {
@@ -387,5 +393,25 @@ mod tests {
             (next, reads) = (page.last().unwrap().next(), reads + 1);
         }
         assert!(next == END && reads <= 6, "{next} after {reads} reads");
+    }
+
+    #[test]
+    fn an_examination_of_a_long_hole_visits_one_record_of_each_frame() {
+        const END: u64 = 1 << 24;
+        let disk = SimDisk::new(1);
+        disk.create_dir("log").unwrap();
+        let mut writer = SegmentWriter::create(&disk, segment_path("log", 1), 0, 0).unwrap();
+        writer.write(&holes(LogId::default(), 0..END).collect::<Vec<_>>()).unwrap();
+        writer.finish().unwrap();
+        let (mut visits, mut last) = (0, 0);
+        let extent = walk_filled_log(&disk, "log", LogKind::Archive, Some(filler()), |item| {
+            match item {
+                LogItem::Record { record, .. } => (visits, last) = (visits + 1, record.number),
+                other => assert!(matches!(other, LogItem::Segment { .. }), "{other:?}"),
+            }
+            Ok(())
+        });
+        assert_eq!((extent.unwrap().unwrap().next, last), (END + 1, END));
+        assert_eq!(visits, END / EMPTY_FRAME_OFFSETS);
     }
 }
