@@ -9,7 +9,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::ops::Range;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -516,13 +516,19 @@ pub fn free_addresses(count: u16) -> Result<Vec<SocketAddr>, HarnessError> {
         let drawn = drawn.map_err(|error| io_error("a random number")(error.into()))?;
         let port = PORTS.start + drawn % (PORTS.end - PORTS.start);
         let port = u16::try_from(port).expect("ports fit");
-        sockets.extend(UdpSocket::bind(("127.0.0.1", port)));
+        sockets.extend(bind_if_free(port));
     }
     if sockets.len() < usize::from(count) {
         return Err(io_error("free ports")(io::ErrorKind::AddrInUse.into()));
     }
     let addresses: io::Result<_> = sockets.iter().map(UdpSocket::local_addr).collect();
     addresses.map_err(io_error("free ports"))
+}
+
+/// Binds a port for UDP, if it is free for TCP too: nodes serve HTTP and Kafka's protocol at such ports.
+fn bind_if_free(port: u16) -> Option<UdpSocket> {
+    TcpListener::bind(("127.0.0.1", port)).ok()?;
+    UdpSocket::bind(("127.0.0.1", port)).ok()
 }
 
 /// Free places for nodes that reach each other directly.
@@ -537,4 +543,15 @@ fn text(path: &Path) -> String {
 
 pub(crate) fn io_error(what: &str) -> impl FnOnce(io::Error) -> HarnessError {
     move |source| HarnessError::Io { what: what.to_owned(), source }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_port_with_a_tcp_listener_is_not_free() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        assert!(bind_if_free(listener.local_addr().unwrap().port()).is_none());
+    }
 }
