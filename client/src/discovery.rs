@@ -121,8 +121,8 @@ impl Inner {
         _ = tokio::time::timeout(self.config.silence_timeout, adopting).await;
     }
 
-    /// Asks a node for the id of a keyspace. The routing may be behind: a growth, a restore and a
-    /// new creation each give the name to another id.
+    /// Asks a node for the id of a keyspace. The cached routing may be stale: a keyspace gets a
+    /// new id when it is grown, restored or created again.
     pub(crate) async fn current_id(&self, keyspace: &str) -> Result<Option<u64>, ClientError> {
         let mut all = self.keyspaces().await?.into_iter().map(|(info, ..)| info);
         Ok(all.find(|info| info.settings.name.as_str() == keyspace).map(|info| info.id))

@@ -200,6 +200,17 @@ impl Inner {
         }
     }
 
+    /// Whether any of these ids is that of a keyspace which is in use, or hidden while it is filled.
+    pub(crate) async fn is_any_undropped(&self, ids: &[u64]) -> Result<bool, ClientError> {
+        let is_undropped = |it: &KeyspaceState| !matches!(it.stage, KeyspaceStage::Dropped { .. });
+        match self.keyspace_states().await {
+            Ok((states, _)) => Ok(states.iter().any(|it| ids.contains(&it.id) && is_undropped(it))),
+            // Nodes that do not know this request cannot replace keyspaces either.
+            Err(ClientError::Refused(_)) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Sends a lifecycle request. Returns the keyspace's new state, and how many nodes have stored
     /// it.
     pub(crate) async fn change_life(

@@ -124,7 +124,7 @@ impl Life<'_> {
         bank.has_holes |= matches!(step, Step::Grow | Step::Failover);
         // These steps replace the cluster, and with it the tellers' client.
         if matches!(step, Step::Restore | Step::Lose | Step::Move | Step::Failover) {
-            bank.begin_restorable_time();
+            bank.mark_past_unrestorable();
             return self.take(step).await;
         }
         let (client, is_over) = (self.access.client.clone(), Cell::new(false));
@@ -148,8 +148,8 @@ impl Life<'_> {
         if matches!(step, Step::Backup | Step::Prune) {
             bank.drill(self.cluster, &client, None).await?;
             if bank.has_holes {
-                // The step may have taken a whole backup, which then restores no earlier moment.
-                bank.begin_restorable_time();
+                // The step may have taken a whole backup, which cannot restore earlier times of such logs.
+                bank.mark_past_unrestorable();
                 is_over.set(false);
                 let ending = async {
                     tokio::time::sleep(TELLERS_LEAD).await;

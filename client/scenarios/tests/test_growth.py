@@ -15,7 +15,7 @@ GROUPS = ["python", "node", "librdkafka"]
 
 @contextmanager
 def writing(table, written):
-    """Appends the next numbers, and one to each key at the end. A put, unlike an append, may leave a second event."""
+    """Appends consecutive numbers in the background, and one more to each key on exit. A put could leave two events."""
     must_stop = threading.Event()
 
     def write():

@@ -94,7 +94,7 @@ impl ConsumerGroup {
         let mut pauses = POLLING.pauses();
         loop {
             let mut offsets = self.offsets().await?;
-            // The topics of a keyspace's envelopes have its name with a suffix.
+            // A topic of envelopes is named after its keyspace, plus a suffix.
             offsets.retain(|it| it.keyspace.starts_with(keyspace.as_str()));
             offsets.retain(|it| it.partition == *partition && end <= it.offset);
             if !offsets.is_empty()

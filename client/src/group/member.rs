@@ -42,7 +42,7 @@ pub(super) struct Settings {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Share {
     /// The id that the keyspace had when its partitions were assigned; 0 if it did not exist.
-    pub(super) keyspace: u64,
+    pub(super) keyspace_id: u64,
     pub(super) partitions: Vec<u32>,
 }
 
@@ -183,7 +183,7 @@ impl Member {
             let (generation, partitions) = self.get_assignment().await?;
             let after = self.client.current_id(&self.settings.keyspace).await?;
             if after == before {
-                return Ok((generation, Share { keyspace: after.unwrap_or(0), partitions }));
+                return Ok((generation, Share { keyspace_id: after.unwrap_or(0), partitions }));
             }
             // The keyspace was replaced meanwhile, so the assignment may lack its new partitions.
             before = after;

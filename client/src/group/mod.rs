@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use starling_wire::{ErrorCode, GroupRefusal, GroupRequest, Text};
+use starling_wire::{ErrorCode, GroupOffset, GroupRefusal, GroupRequest, Text};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
@@ -147,13 +147,27 @@ impl Group {
         self.changes().from(Start::Earliest).follow(false).partitions([0]).await.map(drop)
     }
 
+    /// Fails if the group's offsets are those of a keyspace that has just replaced the keyspace `id`.
+    /// The node that named `id` was behind then, and the member would start without its offsets.
+    async fn check_not_replaced(&self, id: u64, known: &[GroupOffset]) -> Result<(), ClientError> {
+        let name = self.settings.keyspace.as_str();
+        let is_of_another = |it: &&GroupOffset| it.keyspace.as_str() == name && it.id != id;
+        let others: Vec<u64> = known.iter().filter(is_of_another).map(|it| it.id).collect();
+        if others.is_empty() || !self.client.is_any_undropped(&others).await? {
+            return Ok(());
+        }
+        let problem = "the keyspace has just been replaced: join the group again";
+        Err(ClientError::refused(ErrorCode::NotReady, problem))
+    }
+
     /// Returns where a member starts in the partitions of its share, and the offsets that the group
     /// has committed in them.
     async fn start(&self, share: &Share) -> Result<(Checkpoint, BTreeMap<u32, u64>), ClientError> {
-        let (id, partitions) = (share.keyspace, &share.partitions);
+        let (id, partitions) = (share.keyspace_id, &share.partitions);
         let known = ConsumerGroup::new(self.client.clone(), self.settings.group.0.clone())
             .offsets()
             .await?;
+        self.check_not_replaced(id, &known).await?;
         let known = known.iter().filter(|it| it.id == id && partitions.contains(&it.partition));
         let committed: BTreeMap<_, _> = known.clone().map(|it| (it.partition, it.offset)).collect();
         let mut offsets = committed.clone();
@@ -194,7 +208,7 @@ pub struct GroupStream {
 
 /// The error of a member whose subscription has ended for good, as it does when its keyspace is
 /// dropped.
-fn ended() -> ClientError {
+fn subscription_ended() -> ClientError {
     let problem = "this member cannot read its keyspace any more: join the group again";
     ClientError::refused(ErrorCode::KeyspaceDropped, problem)
 }
@@ -204,8 +218,8 @@ impl GroupStream {
     /// Cancel-safe.
     ///
     /// # Errors
-    /// The errors of [`ChangeStream::next_item`], after which another call continues, and
-    /// [`ClientError::Group`] if the group refuses the member.
+    /// The errors of [`ChangeStream::next_item`], after which another call continues unless the
+    /// keyspace is gone, and [`ClientError::Group`] if the group refuses the member.
     pub async fn next(&mut self) -> Result<ChangesEvent, ClientError> {
         self.note_busy(false);
         loop {
@@ -239,7 +253,7 @@ impl GroupStream {
                     }
                 }
                 event = event => {
-                    let event = event?.ok_or_else(ended)?;
+                    let event = event?.ok_or_else(subscription_ended)?;
                     self.note_busy(true);
                     return Ok(event);
                 }

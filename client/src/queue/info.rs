@@ -22,12 +22,12 @@ impl QueueInfo {
         self.partitions.iter().map(|partition| partition.backlog).sum()
     }
 
-    /// Whether the queue knows of all offsets up to these ends of the logs.
-    pub(super) fn reaches(&self, ends: &LogCursor) -> bool {
+    /// Whether the queue has seen each log up to its offset in `ends`.
+    pub(super) fn has_seen_up_to(&self, ends: &LogCursor) -> bool {
         self.partitions.iter().all(|partition| partition.unknown_offsets(ends) == 0)
     }
 
-    /// Adds the offsets up to these ends that the queue does not know of, as events that it has not read.
+    /// Counts the offsets between the queue's known ends and `ends` as backlog.
     pub(super) fn extended_to(mut self, ends: &LogCursor) -> Self {
         for partition in &mut self.partitions {
             let unknown = partition.unknown_offsets(ends);

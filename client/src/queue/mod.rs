@@ -144,10 +144,11 @@ impl Queue {
     }
 
     /// Returns the settings of the queue, and how far it is in each partition. A backlog of 0 means
-    /// that the queue has passed every write that was acknowledged, and not as late, before this call.
+    /// that the queue has passed every write that was acknowledged before this call, except late ones.
     ///
     /// # Errors
-    /// A [`ClientError`] if a request is refused or times out.
+    /// A [`ClientError`] if a request is refused or times out, or [`ClientError::PartitionsLost`] if no
+    /// majority of a log's replicas can confirm a backlog of 0.
     pub async fn describe(&self) -> Result<QueueInfo, ClientError> {
         let info = self.progress().await?;
         if info.backlog() > 0 {
@@ -155,13 +156,8 @@ impl Queue {
         }
         // A put is acknowledged before it is in the log, and the node that serves a partition may be
         // behind the other replicas.
-        let ends = match Box::pin(self.confirmed_ends()).await {
-            Ok(ends) => ends,
-            // The user may not read the keyspace, or it was dropped just now.
-            Err(ClientError::Refused(_)) => return Ok(info),
-            Err(error) => return Err(error),
-        };
-        if info.reaches(&ends) {
+        let ends = Box::pin(self.confirmed_ends()).await?;
+        if info.has_seen_up_to(&ends) {
             return Ok(info);
         }
         Ok(self.progress().await?.extended_to(&ends))

@@ -56,8 +56,8 @@ pub(crate) struct LogExtent {
     pub(crate) bound: u64,
 }
 
-/// A frame that a log repeats very often, and whose records are all the same. A walk recognizes it
-/// without decompressing it, and visits only its last record.
+/// A frame that a log repeats very often, and whose records are all the same. A walk recognizes such
+/// a frame without decompressing it, and visits only the frame's last record.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Filler {
     /// The compressed payload of the frame.
@@ -76,11 +76,11 @@ pub(crate) fn walk_log(
     kind: LogKind,
     visit: impl FnMut(LogItem<'_>) -> Result<(), Error>,
 ) -> Result<Option<LogExtent>, Error> {
-    walk_filled_log(disk, dir, kind, None, visit)
+    walk_log_with_filler(disk, dir, kind, None, visit)
 }
 
 /// As [`walk_log`], for a log that may have a [`Filler`].
-pub(crate) fn walk_filled_log(
+pub(crate) fn walk_log_with_filler(
     disk: &dyn Disk,
     dir: &str,
     kind: LogKind,
@@ -112,7 +112,7 @@ pub(crate) fn walk_filled_log(
         if matches!(before, End::At(until) if known.bound < until) {
             visit(LogItem::Hole { path: &path, from: known.bound, to: first })?;
         }
-        let (next, bound) = walk_filled_segment(&segment, end, filler, &mut visit)?;
+        let (next, bound) = walk_segment_with_filler(&segment, end, filler, &mut visit)?;
         known.segments += 1;
         known.next = next.max(known.next);
         known.bound = bound.max(known.bound);
@@ -139,10 +139,10 @@ pub(crate) fn walk_segment(
     end: End,
     visit: &mut impl FnMut(LogItem<'_>) -> Result<(), Error>,
 ) -> Result<(u64, u64), Error> {
-    walk_filled_segment(segment, end, None, visit)
+    walk_segment_with_filler(segment, end, None, visit)
 }
 
-fn walk_filled_segment(
+fn walk_segment_with_filler(
     segment: &Segment,
     end: End,
     filler: Option<Filler>,

@@ -28,7 +28,7 @@ pub(crate) use frame::{decode_frame, find_proof};
 pub(crate) use frame_cache::FrameCache;
 pub(crate) use holes::{End, GivenUp, segments_in};
 pub(crate) use inspect::{
-    Filler, LogExtent, LogItem, first_change, log_end, walk_filled_log, walk_log, walk_segment,
+    Filler, LogExtent, LogItem, first_change, log_end, walk_log, walk_log_with_filler, walk_segment,
 };
 pub(crate) use log_write::LogWrite;
 pub(crate) use past_damage::PastDamage;

@@ -10,7 +10,7 @@ use super::examine::{Examiner, LogFacts, NO_START, list_if_present};
 use crate::changes::index::{IndexHead, IndexPlace, read_head};
 pub(super) use crate::dirs::CHANGES_DIR;
 use crate::log::{
-    End, LogItem, LogKind, Record, Segment, segment_path, segments_in, walk_filled_log,
+    End, LogItem, LogKind, Record, Segment, segment_path, segments_in, walk_log_with_filler,
 };
 use crate::partition_log::{ARCHIVE_DIR, archive_filler, archive_index, archived_event};
 use crate::wal::record::WalRecord;
@@ -36,7 +36,7 @@ impl Examiner<'_> {
         let mut facts = LogFacts::default();
         let mut extent = Extent::default();
         let filler = (kind == LogKind::Archive).then(archive_filler);
-        let walked = walk_filled_log(self.disk, dir, kind, filler, |item| {
+        let walked = walk_log_with_filler(self.disk, dir, kind, filler, |item| {
             match item {
                 LogItem::Segment { path, bytes } => {
                     (self.progress)(path, self.report.bytes);

@@ -139,7 +139,7 @@ impl Bank {
     ///
     /// The transfer is one whose moment the backups can restore.
     pub(in crate::life) fn draw_moment(&mut self) -> Option<u64> {
-        let recent = self.done.range(self.unrestorable + 1..).rev().take(RECENT);
+        let recent = self.done.range(self.last_unrestorable + 1..).rev().take(RECENT);
         recent.map(|(_, ms)| *ms).filter(|ms| *ms > 0).choose(&mut self.random)
     }
 
@@ -187,7 +187,7 @@ mod tests {
         let mut bank = Bank::new(1);
         transfer(&mut bank, 100);
         assert_eq!(bank.draw_moment(), Some(100));
-        bank.begin_restorable_time();
+        bank.mark_past_unrestorable();
         assert_eq!(bank.draw_moment(), None);
         transfer(&mut bank, 200);
         assert!((0..20).all(|_| bank.draw_moment() == Some(200)));

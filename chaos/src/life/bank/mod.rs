@@ -39,10 +39,10 @@ pub(super) struct Bank {
     /// By number, the transfers that have happened, with the time of their first event in milliseconds.
     done: BTreeMap<u64, u64>,
     /// The transfers up to this number are from before the times that the backups can restore.
-    unrestorable: u64,
+    last_unrestorable: u64,
     /// The transfers whose receipts were handed out as jobs.
     jobs: BTreeSet<u64>,
-    /// Whether a growth or a failover has left offsets without events in its logs.
+    /// Whether a growth or a failover has left offsets without events in the bank's logs.
     pub(super) has_holes: bool,
 }
 
@@ -76,15 +76,15 @@ impl Bank {
             random,
             serial: 0,
             done: BTreeMap::new(),
-            unrestorable: 0,
+            last_unrestorable: 0,
             jobs: BTreeSet::new(),
             has_holes: false,
         }
     }
 
     /// Records that the backups from now on cannot restore the moments of the transfers so far.
-    pub(super) fn begin_restorable_time(&mut self) {
-        self.unrestorable = self.serial;
+    pub(super) fn mark_past_unrestorable(&mut self) {
+        self.last_unrestorable = self.serial;
     }
 
     /// What one replica may keep for the bank.

@@ -104,9 +104,9 @@ pub(super) async fn restore_groups(
         keyspaces.iter().any(|it| matches!(it.replaces, Some(Replaced::ReadOnly(_))));
     let groups = offsets(values, keyspaces);
     let mut restored: BTreeSet<String> = groups.keys().cloned().collect();
-    // The added partitions of all groups come first. A growth that finds a member can then be repeated
-    // or given up, because no offset is overwritten yet. And nodes admit no member to a group that has
-    // such offsets, so none can get in the way of the rest.
+    // The offsets of the new partitions are committed first, for all groups. If a group has a member,
+    // nothing has been overwritten yet, so the growth can be repeated or given up. Once a group has
+    // these offsets, nodes refuse its joins.
     let added = groups.iter().map(|(group, [added, _])| (group, added));
     let overwritten = groups.iter().map(|(group, [_, overwritten])| (group, overwritten));
     for (group, offsets) in added.chain(overwritten) {

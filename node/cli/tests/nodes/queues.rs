@@ -322,7 +322,7 @@ async fn workers_go_on_after_their_node_is_killed() {
 }
 
 #[tokio::test]
-async fn the_backlog_has_a_put_that_is_not_in_the_log_yet() {
+async fn the_backlog_counts_a_put_that_is_not_in_the_log_yet() {
     let cluster = crate::backups::cluster_of(3);
     let client = cluster.client().await;
     // The first cut of a new log takes longest, so each round has a keyspace of its own.

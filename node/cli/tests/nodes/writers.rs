@@ -42,9 +42,8 @@ impl Shared {
 
 /// Whether the last attempt of a write was refused as read-only.
 ///
-/// If a slow node had not answered the attempt before it, the client reports an unknown outcome
-/// (G32). Nodes refuse such a repetition only after they have searched the sealed log for it, so
-/// this write must be missing from the events too.
+/// If the previous attempt got no answer, the client reports an unknown outcome (G32). Nodes refuse a
+/// retry only after they have searched the sealed log for the write, so the write has no event.
 fn is_refused_as_read_only(error: &ClientError) -> bool {
     error.wire().is_some_and(|refusal| ClientError::Refused(refusal.clone()).is_read_only())
 }

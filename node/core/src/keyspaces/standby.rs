@@ -71,8 +71,8 @@ impl Keyspaces {
         self.by_id.values().filter_map(|it| Some((it, it.lifecycle.standby?)))
     }
 
-    /// Whether this id is that of a hidden copy which will take the place of a live keyspace when its
-    /// growth ends.
+    /// Whether this id is that of a hidden copy which will replace a live keyspace when that
+    /// keyspace's growth ends.
     pub(crate) fn is_successor(&self, id: KeyspaceId) -> bool {
         self.standbys().any(|(hidden, _)| {
             hidden.id == id

@@ -375,7 +375,7 @@ impl SegmentWriter {
 mod tests {
     use super::*;
     use crate::SimDisk;
-    use crate::log::{LogItem, walk_filled_log};
+    use crate::log::{LogItem, walk_log_with_filler};
 
     #[test]
     fn a_long_hole_takes_few_reads_and_counts_for_no_size() {
@@ -404,7 +404,7 @@ mod tests {
         writer.write(&holes(LogId::default(), 0..END).collect::<Vec<_>>()).unwrap();
         writer.finish().unwrap();
         let (mut visits, mut last) = (0, 0);
-        let extent = walk_filled_log(&disk, "log", LogKind::Archive, Some(filler()), |item| {
+        let extent = walk_log_with_filler(&disk, "log", LogKind::Archive, Some(filler()), |item| {
             match item {
                 LogItem::Record { record, .. } => (visits, last) = (visits + 1, record.number),
                 other => assert!(matches!(other, LogItem::Segment { .. }), "{other:?}"),

@@ -252,7 +252,7 @@ async fn a_group_goes_on_through_a_client_that_has_not_heard_of_the_growth() {
 }
 
 #[tokio::test]
-async fn a_member_that_comes_back_during_the_last_step_waits_for_its_end() {
+async fn a_member_that_comes_back_during_the_last_step_waits_until_the_growth_ends() {
     let cluster = cluster_with_a_backlog();
     let client = cluster.client().await;
     let mut other = client.keyspace("orders").group("other").join().await.unwrap();

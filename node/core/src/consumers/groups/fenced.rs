@@ -216,6 +216,15 @@ impl Groups {
 }
 
 impl Group {
+    /// The offsets that the group has stored, and those that it is storing.
+    pub(super) fn stored_and_pending_offsets(&self) -> impl Iterator<Item = &GroupOffset> {
+        let pending = self.fenced.values().flat_map(|fenced| match &fenced.action {
+            Action::Commit(offsets) => &offsets.0[..],
+            Action::DeleteGroup | Action::ReadOffsets => &[],
+        });
+        self.offsets.values().map(|(_, offset)| offset).chain(pending)
+    }
+
     /// Removes an operation that has ended, so that new ones do not wait for it.
     fn remove_fenced(&mut self, number: u64) -> Fenced {
         let ended = self.fenced.remove(&number).expect("it ends once");

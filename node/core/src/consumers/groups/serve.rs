@@ -114,9 +114,9 @@ impl Groups {
 /// A member would find no offsets in the keyspace that it sees, and its commits would replace the
 /// moved ones.
 fn is_amid_growth(kernel: &Kernel, group: &Group) -> bool {
-    let mut offsets = group.offsets.values();
+    let mut offsets = group.stored_and_pending_offsets();
     kernel.keyspaces.standbys().next().is_some()
-        && offsets.any(|(_, offset)| kernel.keyspaces.is_successor(KeyspaceId(offset.id)))
+        && offsets.any(|offset| kernel.keyspaces.is_successor(KeyspaceId(offset.id)))
 }
 
 /// Whether a request shows that its group is in use, unlike the queries of operators.
