@@ -200,7 +200,7 @@ impl Inner {
         }
     }
 
-    /// Whether any of these ids is that of a keyspace which is in use, or hidden while it is filled.
+    /// Whether any of these keyspaces exists and is not dropped. One that is being restored counts.
     pub(crate) async fn is_any_undropped(&self, ids: &[u64]) -> Result<bool, ClientError> {
         let is_undropped = |it: &KeyspaceState| !matches!(it.stage, KeyspaceStage::Dropped { .. });
         match self.keyspace_states().await {

@@ -148,7 +148,8 @@ impl Life<'_> {
         if matches!(step, Step::Backup | Step::Prune) {
             bank.drill(self.cluster, &client, None).await?;
             if bank.has_holes {
-                // The step may have taken a whole backup, which cannot restore earlier times of such logs.
+                // The step may have taken a whole backup. If logs have holes, that backup cannot restore
+                // earlier times, so the drill needs transfers that come after it.
                 bank.mark_past_unrestorable();
                 is_over.set(false);
                 let ending = async {

@@ -147,8 +147,8 @@ impl Group {
         self.changes().from(Start::Earliest).follow(false).partitions([0]).await.map(drop)
     }
 
-    /// Fails if the group's offsets are those of a keyspace that has just replaced the keyspace `id`.
-    /// The node that named `id` was behind then, and the member would start without its offsets.
+    /// Fails if `id` is out of date. A growth gives the keyspace and the group's offsets (`known`) a
+    /// new id, but a lagging node still reports the old one. The member would then find no offsets.
     async fn check_not_replaced(&self, id: u64, known: &[GroupOffset]) -> Result<(), ClientError> {
         let name = self.settings.keyspace.as_str();
         let is_of_another = |it: &&GroupOffset| it.keyspace.as_str() == name && it.id != id;

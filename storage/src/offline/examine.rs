@@ -89,7 +89,7 @@ pub(super) struct UnsoundTable {
 pub(super) struct LogFacts {
     pub(super) extent: Option<LogExtent>,
     pub(super) damaged: bool,
-    /// Number of valid records.
+    /// Number of valid records. In an archive, a frame of offsets without events counts as one.
     pub(super) records: u64,
     /// Its segments, oldest first, and whether the log is intact from there to its end.
     pub(super) segments: Vec<(String, bool)>,

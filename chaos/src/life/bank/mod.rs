@@ -38,7 +38,7 @@ pub(super) struct Bank {
     serial: u64,
     /// By number, the transfers that have happened, with the time of their first event in milliseconds.
     done: BTreeMap<u64, u64>,
-    /// The transfers up to this number are from before the times that the backups can restore.
+    /// The number of the last transfer that is too old for a backup to restore its time.
     last_unrestorable: u64,
     /// The transfers whose receipts were handed out as jobs.
     jobs: BTreeSet<u64>,

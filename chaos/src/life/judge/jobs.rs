@@ -26,7 +26,7 @@ pub(in crate::life) enum Fate {
 pub(in crate::life) struct Jobs {
     /// By partition and offset.
     pub(in crate::life) fates: BTreeMap<(u32, u64), Fate>,
-    /// The keys of those jobs. The model of the keyspace learns the offset of a write only at a check.
+    /// The key of each job in `fates`, which decides the job's partition after a growth.
     keys: BTreeMap<(u32, u64), Bytes>,
     /// The offset of the job of each write that was handed out, by the write's serial number. The log
     /// may drop that event before any other reader has seen it.

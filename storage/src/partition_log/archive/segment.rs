@@ -40,7 +40,8 @@ const EMPTY_FRAME_BYTES: u64 = 180;
 /// The most holes in a row that one read passes in whole frames.
 const HOLES_MAX: usize = 32;
 
-/// The frame of which long holes consist. A failover leaves 16 million empty offsets in each log.
+/// The frame that an archive repeats for a long run of offsets without events. A failover leaves 16
+/// million such offsets in each log, too many to visit one by one.
 pub(crate) fn filler() -> crate::log::Filler {
     crate::log::Filler { frame: &EMPTY_PAYLOAD, record: &REMOVED }
 }
