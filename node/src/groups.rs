@@ -9,8 +9,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use starling_client::{
-    Changes, ChangesEvent, Client, ClientError, GroupInfo, GroupState, LogCursor, LogRetention,
-    Start,
+    ChangesEvent, Client, ClientError, GroupInfo, GroupState, LogCursor, LogRetention, Start,
 };
 use starling_wire::{LogRange, RangeCount};
 
@@ -91,7 +90,7 @@ pub async fn describe(
         if !is_wanted(source) {
             continue;
         }
-        let latest = match confirmed_end(client.keyspace(source).changes()).await {
+        let latest = match client.keyspace(source).changes().confirmed_ends().await {
             Ok(latest) => latest,
             // It was dropped since.
             Err(ClientError::Refused(_)) => continue,
@@ -157,15 +156,6 @@ pub async fn source_of<'a>(client: &Client, topic: &'a str) -> Result<&'a str, C
     let Some(source) = envelopes::keyspace_of(topic) else { return Ok(topic) };
     let is_keyspace = client.keyspaces().await?.iter().any(|it| it.settings.name.as_str() == topic);
     Ok(if is_keyspace { topic } else { source })
-}
-
-/// Where the logs end according to a majority: a single node may be catching up.
-async fn confirmed_end(changes: Changes) -> Result<LogCursor, ClientError> {
-    let changes = changes.follow(false);
-    let latest = changes.clone().from(Start::Latest).await?.cursor();
-    let mut rest = changes.from(latest).await?;
-    while rest.next().await?.is_some() {}
-    Ok(rest.cursor())
 }
 
 /// At what age the events of a keyspace expire; `None` if at none. Bounds of size may end them
@@ -284,7 +274,7 @@ pub async fn offsets_at(
         if partitions.is_empty() { changes } else { changes.partitions(partitions.to_vec()) }
     };
     let start = match place {
-        Place::Latest => return confirmed_end(changes()).await,
+        Place::Latest => return changes().confirmed_ends().await,
         Place::Earliest => Start::Latest,
         Place::Cursor(cursor) => Start::Cursor(cursor.clone()),
         Place::When(when) => Start::Stamp(when.first()),

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use starling_clock::Stamp;
+use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_wire::codec::List;
 use starling_wire::{Action, ErrorCode, KEY_SIZE_MAX, LogFrom, LogRequest};
 
@@ -207,6 +207,20 @@ impl Changes {
     pub fn patience(mut self, patience: Duration) -> Self {
         self.patience = patience;
         self
+    }
+
+    /// Returns where the selected logs end once they have every write that was acknowledged before
+    /// this call. A majority of each log's replicas confirms that, because a single replica may be
+    /// behind. The start that was set is ignored.
+    ///
+    /// # Errors
+    /// As [`subscribe`](Self::subscribe), and [`ClientError::PartitionsLost`] without a majority.
+    pub async fn confirmed_ends(self) -> Result<LogCursor, ClientError> {
+        // No event has this stamp, so the stream returns none.
+        let after_all = Stamp::new(HybridTime::MAX, NodeId(0));
+        let mut stream = self.from(after_all).follow(false).await?;
+        while stream.next().await?.is_some() {}
+        Ok(stream.cursor())
     }
 
     /// Subscribes, and waits until the start is known in every partition.

@@ -17,14 +17,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime};
 
-use starling_clock::{HybridTime, NodeId, Stamp};
 use starling_wire::{
     ErrorCode, JOB_ERROR_SIZE_MAX, JobFilter, JobReceipt, List, QUEUE_BATCH_MAX, QueueRequest,
     QueueResponse, QueueSetting, QueueSettings, Request, Response, Text, Verdict,
 };
 
 use crate::call::{Call, Target};
-use crate::changes::{Changes, LogCursor};
 use crate::error::ClientError;
 use crate::inner::Inner;
 use crate::keyspace::Keyspace;
@@ -156,21 +154,11 @@ impl Queue {
         }
         // A put is acknowledged before it is in the log, and the node that serves a partition may be
         // behind the other replicas.
-        let ends = Box::pin(self.confirmed_ends()).await?;
+        let ends = Box::pin(self.keyspace().changes().confirmed_ends()).await?;
         if info.has_seen_up_to(&ends) {
             return Ok(info);
         }
         Ok(self.progress().await?.extended_to(&ends))
-    }
-
-    /// Where the logs end once they have all writes that were acknowledged so far.
-    async fn confirmed_ends(&self) -> Result<LogCursor, ClientError> {
-        let changes = Changes::new(self.shared.client.clone(), self.shared.keyspace.0.clone());
-        // No event has this stamp, so the stream returns none.
-        let after_all = Stamp::new(HybridTime::MAX, NodeId(0));
-        let mut changes = changes.from(after_all).follow(false).await?;
-        while changes.next().await?.is_some() {}
-        Ok(changes.cursor())
     }
 
     /// What the nodes that serve the queue know of it.

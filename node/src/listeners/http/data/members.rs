@@ -13,7 +13,7 @@ use axum::response::Response;
 use serde_json::json;
 use starling_client::{
     Assignment, Change, ChangesEvent, Checkpoint, ClientError, ConsumerGroup, GroupRefusal,
-    HybridTime, Keyspace, LogCursor, NodeId, Stamp,
+    Keyspace, LogCursor,
 };
 use starling_clock::Backoff;
 use starling_core::Refusal;
@@ -259,9 +259,5 @@ async fn is_rest_hidden(
 
 async fn ends(data: &Data, keyspace: &Keyspace) -> Result<LogCursor, ClientError> {
     let _turn = data.0.pages.acquire().await.expect("never closed");
-    // No event has this stamp, so this begins at the end, and waits there for all writes up to now.
-    let mut changes =
-        keyspace.changes().from(Stamp::new(HybridTime::MAX, NodeId(0))).follow(false).await?;
-    while changes.next().await?.is_some() {}
-    Ok(changes.cursor())
+    keyspace.changes().confirmed_ends().await
 }
