@@ -62,12 +62,18 @@ impl Client {
     /// Permanently deletes all keyspaces of this name that are dropped or being restored, which
     /// frees their disk space. Returns how many there were.
     ///
+    /// This also gives up an interrupted growth. Groups keep their positions.
+    ///
     /// # Errors
     /// A [`ClientError`] if a request is refused or times out.
     pub async fn purge_keyspace(&self, name: &str) -> Result<usize, ClientError> {
         let (mut states, _) = self.keyspace_states().await?;
-        states.retain(|state| state.name.as_str() == name && !state.is_in_use());
+        states.retain(|state| state.name.as_str() == name);
+        let live = states.extract_if(.., |state| state.is_in_use()).next();
         for state in &states {
+            if let Some(live) = &live {
+                Box::pin(self.take_back_offsets(state, live)).await?;
+            }
             self.step_keyspace(name, state.id, KeyspaceStep::Purge).await?;
         }
         Ok(states.len())

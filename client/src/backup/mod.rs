@@ -1,6 +1,7 @@
 //! What `starling backup` needs of a cluster: events as nodes have them, out of a partition and into one.
 
 mod contracts;
+mod growth;
 mod quiet;
 mod reader;
 mod restore;

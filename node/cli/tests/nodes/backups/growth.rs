@@ -6,6 +6,7 @@ use std::time::Duration;
 use starling_client::{
     Change, ChangesEvent, GroupOffset, GroupStream, QueueSetting, RequestId, Start,
 };
+use starling_wire::StandbyPhase;
 
 use super::{cluster_of, json, log, put};
 use crate::harness::cluster::{Cluster, fails};
@@ -251,17 +252,50 @@ async fn a_group_goes_on_through_a_client_that_has_not_heard_of_the_growth() {
     assert_eq!(keys_read_by(member).await, ["backlog"]);
 }
 
-#[tokio::test]
-async fn a_member_that_comes_back_during_the_last_step_waits_until_the_growth_ends() {
-    let cluster = cluster_with_a_backlog();
+/// Lets a growth of `orders` stop before its last step. Returns the id of the copy.
+async fn begin_growth(cluster: &Cluster) -> u64 {
     let client = cluster.client().await;
     let mut other = client.keyspace("orders").group("other").join().await.unwrap();
     in_time(other.next()).await.unwrap();
     fails(&cluster.run("keyspace grow orders -p 4"), 11, "group other");
     other.close().await.unwrap();
+    client.standbys().await.unwrap()[0].keyspace.id
+}
+
+#[tokio::test]
+async fn a_group_keeps_its_position_if_a_growth_is_given_up_in_its_last_step() {
+    let cluster = cluster_with_a_backlog();
+    let client = cluster.client().await;
+    let id = begin_growth(&cluster).await;
+
+    // This is how a command that is killed just before its end leaves the keyspace and the group.
+    client.set_standby_phase(vec![id], StandbyPhase::Stopped).await.unwrap();
+    client.set_keyspace_read_only("orders", true).await.unwrap();
+    let (_, now_ms) = client.keyspace_states().await.unwrap();
+    client.note_standbys(vec![(id, now_ms)]).await.unwrap();
+    client.set_standby_phase(vec![id], StandbyPhase::Ending).await.unwrap();
+    let moved = |partition| GroupOffset {
+        keyspace: "orders".into(),
+        id,
+        partition,
+        offset: 1,
+        note: "".into(),
+    };
+    client.group("billing").commit((0..4).map(moved).collect()).await.unwrap();
+
+    cluster.succeeds("keyspace purge orders --yes");
+    cluster.succeeds("keyspace alter orders --writable");
+    let member = client.keyspace("orders").group("billing").join().await.unwrap();
+    assert_eq!(keys_read_by(member).await, ["backlog"]);
+}
+
+#[tokio::test]
+async fn a_member_that_comes_back_during_the_last_step_waits_until_the_growth_ends() {
+    let cluster = cluster_with_a_backlog();
+    let client = cluster.client().await;
+    let id = begin_growth(&cluster).await;
 
     // This is how a command that is killed in its last step can leave the group.
-    let id = client.standbys().await.unwrap()[0].keyspace.id;
     let copied =
         GroupOffset { keyspace: "orders".into(), id, partition: 1, offset: 1, note: "".into() };
     client.group("billing").commit(vec![copied]).await.unwrap();
