@@ -51,7 +51,12 @@ TITLES = {
     ],
     Group.APPENDS: ["conditional appends to one stream, one after the other, per second", *COSTS],
     Group.CONDITIONAL: [f"conditional writes of different keys per second, {WORKERS} workers", *COSTS],
-    Group.TRANSFERS: [f"transfers among {ACCOUNTS:,} accounts per second, {WORKERS} workers", *COSTS],
+    Group.TRANSFERS: [
+        f"transfers among {ACCOUNTS:,} accounts per second, {WORKERS} workers",
+        *COSTS,
+        "the same, one worker",
+        *COSTS,
+    ],
     Group.RECORD: ["one Kafka record at `acks=all`, time to its answer: p50, ms"],
     Group.BYTES: [f"bytes {what} for each byte of payload, {VALUE_BYTES} B" for what in ("written", "on disk")],
     Group.LARGE: [f"bytes {what} for each byte of payload, 1 MiB" for what in ("written", "on disk")],
@@ -183,7 +188,9 @@ class Bench:
         return rate_of(*self.warm(self.system.load, "--workload", "conditional", "--clients", WORKERS, *keys))
 
     def transfers(self) -> Result:
-        return rate_of(*self.warm(self.system.load, "--workload", "transfers", "--key-count", ACCOUNTS))
+        shape = ("--workload", "transfers", "--key-count", ACCOUNTS)
+        many, one = (rate_of(*self.warm(self.system.load, *shape, "--clients", count)) for count in (WORKERS, 1))
+        return Result([*many.figures, *one.figures], [*many.doubts, *one.doubts])
 
     def record(self) -> Result:
         report, doubts = self.warm(self.system.load_by_kafka, "--key-count", self.settings.keys, "--clients", 1)
