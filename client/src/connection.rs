@@ -28,8 +28,8 @@ use crate::transport::{
 use starling_wire::codec;
 use starling_wire::codec::bincode::Encode;
 use starling_wire::{
-    CLIENT_PROTOCOLS, ErrorCode, Header, NODE_TOO_OLD, PROTOCOL_VERSION, Request, Response,
-    WireError, protocol_version,
+    CLIENT_PROTOCOLS, ErrorCode, GroupResponse, Header, NODE_TOO_OLD, PROTOCOL_VERSION, Request,
+    Response, WireError, protocol_version,
 };
 
 /// Bytes of requests that wait for the network; further requests wait for room.
@@ -439,16 +439,25 @@ fn deliver(shared: &Shared, frame: Frame<'_>) -> Result<(), String> {
 }
 
 /// Whether a response shows that its node works. A node that is cut off from the cluster still
-/// describes the cluster, refuses new requests, and fails those that it has accepted.
+/// describes the cluster and itself, refuses new requests, and fails those that it has accepted.
 fn takes_work(response: &Response) -> bool {
-    use ErrorCode::{Failed, NotReady, ReadTimeout, Timeout, Unavailable};
-    match response {
-        Response::Topology(_) => false,
-        Response::Error(error) => {
-            !matches!(error.code, NotReady | Unavailable | Failed | Timeout | ReadTimeout)
-        }
-        _ => true,
-    }
+    !matches!(
+        response,
+        Response::Error(_)
+            | Response::Group(GroupResponse::Refused(_))
+            | Response::Topology(_)
+            | Response::Keyspaces { .. }
+            | Response::KeyspaceLayouts { .. }
+            | Response::KeyspaceDefinitions { .. }
+            | Response::KeyspaceStates { .. }
+            | Response::Standbys(_)
+            | Response::Status(_)
+            | Response::Release(_)
+            | Response::Load(_)
+            | Response::Usage(_)
+            | Response::Process(_)
+            | Response::Facts(_)
+    )
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use starling_client::{Client, ClientError, ErrorCode, ErrorKind, Level, NodeId, RequestId};
 use starling_wire::codec::{Blob, List};
-use starling_wire::{Cursor, Request, Response, Row, WireError};
+use starling_wire::{Cursor, GroupRefusal, GroupResponse, Request, Response, Row, WireError};
 
 use crate::support::{Cluster, LONG, PAYLOAD_SIZE_MAX, soon, stamp, value, version, written};
 
@@ -253,18 +253,17 @@ async fn a_node_that_takes_the_majority_for_dead_does_not_keep_its_clients() {
     }
 }
 
-/// A node that is cut off from its peers keeps failing the requests that it had accepted.
-#[tokio::test]
-async fn failures_of_abandoned_requests_do_not_keep_another_request_at_their_node() {
+/// Checks that a write goes to another node while its first node sends only this answer.
+async fn assert_write_leaves_node_that_repeats(answer: Response) {
     let mut cluster = Cluster::start(2, 2);
     let keyspace = cluster.connect().await.keyspace("k");
     let home = cluster.home_of(b"key", 2)[0];
     let abandoned = tokio::spawn(keyspace.get("other").coordinator(home).send());
     let stuck = cluster.asked().await;
     abandoned.abort();
-    let failing = tokio::spawn(async move {
+    let repeating = tokio::spawn(async move {
         loop {
-            stuck.answer(&Response::Error(WireError::new(ErrorCode::ReadTimeout, "no quorum")));
+            stuck.answer(&answer);
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     });
@@ -274,7 +273,27 @@ async fn failures_of_abandoned_requests_do_not_keep_another_request_at_their_nod
     assert_ne!(second.node, home.0);
     second.answer(&written(1_000_100));
     soon(write).await.unwrap().unwrap();
-    failing.abort();
+    repeating.abort();
+}
+
+/// A node that is cut off from its peers keeps failing the requests that it had accepted.
+#[tokio::test]
+async fn failures_of_abandoned_requests_do_not_keep_another_request_at_their_node() {
+    for code in [ErrorCode::ReadTimeout, ErrorCode::Overloaded] {
+        let failure = Response::Error(WireError::new(code, "no quorum"));
+        assert_write_leaves_node_that_repeats(failure).await;
+    }
+}
+
+#[tokio::test]
+async fn answers_that_need_no_other_node_do_not_keep_a_request_at_their_node() {
+    for answer in [
+        Response::Group(GroupResponse::Refused(GroupRefusal::Moved(None))),
+        Response::KeyspaceStates { keyspaces: List::default(), time_ms: 0 },
+        Response::KeyspaceDefinitions { keyspaces: List::default(), is_complete: true },
+    ] {
+        assert_write_leaves_node_that_repeats(answer).await;
+    }
 }
 
 /// Long before a node counts as silent.
