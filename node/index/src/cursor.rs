@@ -7,6 +7,7 @@
 //! ```
 //!
 //! Each time is a stamp of 16 bytes. Nodes before data format 5 know only the first form.
+//! `indexed_offsets.rs` puts a prefix before the other two, which begins with 3.
 
 use bytes::Bytes;
 use starling_clock::Stamp;
@@ -55,9 +56,11 @@ impl Cursor {
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Error> {
         let cursor = (bytes.len() <= KEY_SIZE_MAX / 2).then_some(bytes).and_then(Self::parse);
-        cursor.ok_or_else(|| {
-            Error::refused(ErrorCode::Malformed, "the cursor is not that of a query")
-        })
+        cursor.ok_or_else(Self::malformed)
+    }
+
+    pub(crate) fn malformed() -> Error {
+        Error::refused(ErrorCode::Malformed, "the cursor is not that of a query")
     }
 
     fn parse(bytes: &[u8]) -> Option<Self> {

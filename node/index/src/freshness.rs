@@ -15,6 +15,7 @@ use starling_wire::{Freshness, IndexResponse, LogFrom, LogItem, LogRequest};
 use crate::error::Error;
 use crate::host::{Start, after};
 use crate::index::Index;
+use crate::indexed_offsets::IndexedOffsets;
 use crate::layout::{Progress, Stage};
 
 /// The pauses between the looks at how far an index has come.
@@ -98,6 +99,13 @@ pub(crate) fn stamp_of(index: &Index, freshness: &Freshness) -> Option<Stamp> {
     let Freshness::Offsets(numbers) = freshness else { return None };
     let time = HybridTime::from_packed(*numbers.0.get(index.source_info.partitions() as usize)?)?;
     Some(Stamp::new(time, NodeId(u64::MAX)))
+}
+
+/// The offsets up to which an index has all changes, once it has reached this fixed `freshness`.
+pub(crate) fn offsets_of(index: &Index, freshness: &Freshness) -> IndexedOffsets {
+    let Freshness::Offsets(numbers) = freshness else { return IndexedOffsets::default() };
+    let partitions = index.source_info.partitions() as usize;
+    IndexedOffsets(numbers.0.iter().copied().take(partitions).collect())
 }
 
 /// Where each log ends, once it has all writes that were acknowledged before.

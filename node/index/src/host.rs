@@ -164,6 +164,8 @@ pub enum Item {
 pub struct Change {
     /// The partition of its log.
     pub partition: u32,
+    /// Its offset in that log.
+    pub offset: u64,
     /// Its key.
     pub key: Bytes,
     /// Its stamp.

@@ -35,6 +35,7 @@ mod events;
 mod freshness;
 mod host;
 mod index;
+mod indexed_offsets;
 mod indexer;
 mod layout;
 mod moves;

@@ -6,7 +6,8 @@
 //!
 //! Invariants:
 //!
-//! - Every change within the [`Span`] that moves a row backwards within the range is found.
+//! - Every change within the [`Span`] that moves a row backwards within the range is found, unless the
+//!   index had that change before the query began.
 //! - A row that was only added, or rewritten with the same field, is not found if the source still
 //!   has its earlier version.
 //! - Of a row with several entries, only the first within the range counts.
@@ -25,6 +26,7 @@ use crate::degraded;
 use crate::error::Error;
 use crate::host::{Change, Item, Start, Subscription};
 use crate::index::Index;
+use crate::indexed_offsets::IndexedOffsets;
 use crate::layout::Keys;
 use crate::range::Range;
 use crate::rows::{Lookup, RowReader};
@@ -55,11 +57,11 @@ impl Moves {
         reader: &RowReader<'_>,
         range: &Range<'_>,
         span: Span,
+        indexed: &IndexedOffsets,
     ) -> Result<Self, Error> {
         let index = reader.index;
-        let (puts, mut reached) =
-            degraded::restart_if_member_degrades(&*index.host, || read_puts(reader, range, span))
-                .await?;
+        let read = || read_puts(reader, range, span, indexed);
+        let (puts, mut reached) = degraded::restart_if_member_degrades(&*index.host, read).await?;
         // Where a row was before its first put, only its earlier version tells.
         let mut seen = BTreeSet::new();
         let firsts: Vec<(&Stamp, &Put)> =
@@ -106,6 +108,7 @@ async fn read_puts(
     reader: &RowReader<'_>,
     range: &Range<'_>,
     span: Span,
+    indexed: &IndexedOffsets,
 ) -> Result<(BTreeMap<Stamp, Put>, Stamp), Error> {
     let index = reader.index;
     let partitions = (0..index.source_info.partitions()).collect();
@@ -119,9 +122,17 @@ async fn read_puts(
         match changes.next().await? {
             None => reached = end,
             Some(Item::Watermark(stamp)) => reached = reached.max(stamp),
-            Some(Item::Change(Change { partition, key, stamp, value: Some(value), .. })) => {
+            Some(Item::Change(Change {
+                partition,
+                offset,
+                key,
+                stamp,
+                value: Some(value),
+                ..
+            })) => {
                 if span.after < stamp
                     && stamp <= end
+                    && !indexed.contains(partition, offset)
                     && let Some(position) = range.position_of(&key, &value)
                 {
                     // Copy the key: it shares its buffer with values.

@@ -17,13 +17,16 @@ use starling_core::limits::PAGE_MS;
 use starling_core::replica::predecessor;
 use starling_mutation::{self as mutation, Mutation};
 use starling_wire::codec::Blob;
-use starling_wire::{Action, IndexQuery, IndexResponse, PAGE_BYTES_MAX, Response, Row, Scalar};
+use starling_wire::{
+    Action, Freshness, IndexQuery, IndexResponse, PAGE_BYTES_MAX, Response, Row, Scalar,
+};
 
 use crate::cursor::{Cursor, Span};
 use crate::entries::Entries;
 use crate::error::Error;
 use crate::freshness;
 use crate::index::Index;
+use crate::indexed_offsets::IndexedOffsets;
 use crate::layout::Stage;
 use crate::moves::Moves;
 use crate::range::Range;
@@ -40,7 +43,8 @@ pub(crate) async fn answer(
     filter: RowFilter,
     wait_ms: u64,
 ) -> Result<IndexResponse, Error> {
-    let cursor = query.cursor.as_ref().map(|cursor| Cursor::decode(&cursor.0)).transpose()?;
+    let decoded = query.cursor.as_ref().map(|it| IndexedOffsets::decode_with_cursor(&it.0));
+    let (indexed, cursor) = decoded.transpose()?.unzip();
     let after = match &cursor {
         Some(Cursor::Entries { after, .. }) => Some(&after[..]),
         Some(Cursor::Moves(_)) | None => None,
@@ -52,6 +56,7 @@ pub(crate) async fn answer(
         range: Range::of(&index.fields, fixed, &query, after)?,
         limit: if filter.only_count { ROWS_MAX } else { query.limit.clamp(1, ROWS_MAX) },
         filter,
+        indexed: indexed.unwrap_or_default(),
         rows: Vec::new(),
         bytes: 0,
     };
@@ -83,9 +88,7 @@ pub(crate) async fn answer(
 
     let began = match cursor {
         Some(Cursor::Entries { began, .. }) => began,
-        _ if page.range.is_one_value() || mutation::is(Mutation::MovedRowsMissed) => None,
-        _ if !index.host.snapshot().features().has_dated_query_cursors() => None,
-        _ => freshness::stamp_of(index, &query.freshness),
+        _ => page.note_beginning(&query.freshness),
     };
     let is_one_view = cursor.is_none() && entries.is_one_view;
     let done = page
@@ -121,12 +124,31 @@ struct Page<'a> {
     range: Range<'a>,
     limit: u32,
     filter: RowFilter,
+    indexed: IndexedOffsets,
     /// Each with its position.
     rows: Vec<(Vec<u8>, Row)>,
     bytes: usize,
 }
 
 impl Page<'_> {
+    /// Notes which changes the index has when the query begins, and returns the stamp up to which it has
+    /// all of them. Returns `None` if the query will not search for moved rows.
+    fn note_beginning(&mut self, reached: &Freshness) -> Option<Stamp> {
+        let index = self.reader.index;
+        let features = index.host.snapshot().features();
+        if self.range.is_one_value()
+            || mutation::is(Mutation::MovedRowsMissed)
+            || !features.has_dated_query_cursors()
+        {
+            return None;
+        }
+        let began = freshness::stamp_of(index, reached)?;
+        if features.has_offsets_in_query_cursors() {
+            self.indexed = freshness::offsets_of(index, reached);
+        }
+        Some(began)
+    }
+
     async fn read_entries(&self) -> Result<Entries, Error> {
         Entries::read(self.reader.index, &self.range, self.examined_max(), self.reader.due).await
     }
@@ -143,7 +165,7 @@ impl Page<'_> {
         keys: impl Iterator<Item = (Bytes, Option<&[u8]>)>,
     ) -> Result<usize, Error> {
         let examined_max = self.examined_max() as usize;
-        let Self { reader, range, limit, filter, rows, bytes } = self;
+        let Self { reader, range, limit, filter, rows, bytes, .. } = self;
         let is_full =
             |rows: usize, bytes: usize| *limit as usize <= rows || PAGE_BYTES_MAX <= bytes;
         let room = if is_full(rows.len(), *bytes) { 0 } else { examined_max - rows.len() };
@@ -182,7 +204,8 @@ impl Page<'_> {
 
     /// Adds the rows that moved at the beginning of `span`, and returns the cursor for the rest.
     async fn add_moved(&mut self, span: Span) -> Result<Option<Cursor>, Error> {
-        let Moves { keys, reached } = Moves::find(&self.reader, &self.range, span).await?;
+        let Moves { keys, reached } =
+            Moves::find(&self.reader, &self.range, span, &self.indexed).await?;
         let done = self.add(keys.values().map(|key| (key.clone(), None))).await?;
         let after = keys.keys().nth(done).map_or(reached, |left| predecessor(*left));
         Ok((after < span.until).then_some(Cursor::Moves(Span { after, ..span })))
@@ -192,7 +215,7 @@ impl Page<'_> {
         // A row whose entry was outdated belongs elsewhere, and may have been found twice.
         self.rows.sort_by(|one, other| self.range.order(&one.0, &other.0));
         self.rows.dedup_by(|one, other| one.0 == other.0);
-        let cursor = next.map(|cursor| cursor.encode().into());
+        let cursor = next.map(|cursor| self.indexed.encode_with(cursor).into());
         if self.filter.only_count {
             return IndexResponse::Counted { count: self.rows.len() as u64, cursor };
         }

@@ -64,6 +64,7 @@ fn item_of(event: ChangesEvent) -> Item {
     match event {
         ChangesEvent::Change(change) => Item::Change(Change {
             partition: change.partition,
+            offset: change.offset,
             key: change.key,
             stamp: change.version.stamp,
             is_erased: change.version.is_erased(),

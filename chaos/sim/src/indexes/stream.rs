@@ -273,11 +273,12 @@ impl PlannedStream {
     }
 }
 
-fn change_of(partition: u32, LogEvent { key, version, marks, .. }: LogEvent) -> Change {
+fn change_of(partition: u32, LogEvent { offset, key, version, marks }: LogEvent) -> Change {
     let is_put = version.action == Action::Put;
     let attributes = Attributes::decode(&version.attributes).expect("a node has checked them");
     Change {
         partition,
+        offset,
         key: key.0,
         stamp: version.stamp.0,
         value: is_put.then_some(version.payload.0),

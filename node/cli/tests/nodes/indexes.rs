@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use starling_client::{
-    ChangesEvent, Client, ErrorCode, Keyspace, KeyspaceSettings, Query, Start, TlsFiles,
+    ChangesEvent, Client, ErrorCode, HybridTime, Keyspace, KeyspaceSettings, Query, Start, TlsFiles,
 };
 
 use crate::harness::cluster::{Cluster, fails};
@@ -102,6 +102,39 @@ async fn queries_go_by_type_and_value() {
         assert!(keys(index.query().from(1).to(1).wait(false)).await.is_empty());
         assert_eq!(keys(index.query().equal_to(100 * number + 1)).await, ["d"]);
     }
+}
+
+#[tokio::test]
+async fn a_row_that_moved_before_the_query_comes_once_although_its_stamp_is_ahead() {
+    let mut cluster = Cluster::start(&[]);
+    (2..=3).for_each(|id| cluster.join(id));
+    cluster.succeeds("ring add 2 3 --wait");
+    // A node without a replica does not see the stamp before it begins the query.
+    cluster.succeeds("keyspace create t -p 1 -r 1");
+    let client = cluster.client().await;
+    let table = client.keyspace("t");
+    table.index("i").create("f").await.unwrap();
+    for (key, field) in [("a", "1"), ("b", "2"), ("c", "3")] {
+        set(&table, key, field).await;
+    }
+    let read_slowly = async |node| {
+        let (mut keys, mut cursor) = (String::new(), String::new());
+        loop {
+            let request = format!("GET /v1/keyspaces/t/indexes/i/keys?from=0&limit=2{cursor}");
+            let (status, text) = ask(node, &request, &[], "").await;
+            assert_eq!(status, 200, "{text}");
+            let page: serde_json::Value = serde_json::from_str(&text).unwrap();
+            let rows = page["keys"].as_array().unwrap();
+            keys.extend(rows.iter().map(|row| row["key"].as_str().unwrap()));
+            let Some(next) = page["cursor"].as_str() else { return keys };
+            cursor = format!("&cursor={next}");
+            // The clock passes the stamp while the query runs.
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+    };
+    client.observe(HybridTime::new(client.observed().physical_ms() + 300, 0));
+    set(&table, "c", "0").await;
+    assert_eq!(join_all(cluster.nodes.values().map(read_slowly)).await, ["cab"; 3]);
 }
 
 #[tokio::test]

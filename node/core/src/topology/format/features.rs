@@ -286,6 +286,12 @@ impl Features {
     pub const fn has_stored_receipts(self) -> bool {
         6 <= self.format
     }
+
+    /// The cursor of a query can say up to which offsets the index had all changes when the query
+    /// began.
+    pub const fn has_offsets_in_query_cursors(self) -> bool {
+        6 <= self.format
+    }
 }
 
 #[cfg(test)]
