@@ -62,7 +62,8 @@ impl Client {
     /// Permanently deletes all keyspaces of this name that are dropped or being restored, which
     /// frees their disk space. Returns how many there were.
     ///
-    /// This also gives up an interrupted growth. Groups keep their positions.
+    /// If a growth to more partitions was interrupted, this deletes its copy of the keyspace. Consumer
+    /// groups keep their offsets in the original.
     ///
     /// # Errors
     /// A [`ClientError`] if a request is refused or times out.

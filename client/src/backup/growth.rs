@@ -23,7 +23,8 @@ impl Client {
         }
         for name in self.groups().await? {
             let group = self.group(name);
-            // A growth changes no offset, so those of the original partitions are still right.
+            // Events keep their offsets in the successor, so only the keyspace id has to change back.
+            // The partitions that the growth has added do not exist in `live`.
             let moved = group.offsets().await?.into_iter();
             let moved = moved.filter(|it| it.id == hidden.id && it.partition < live.partitions);
             let offsets: Vec<_> = moved.map(|it| GroupOffset { id: live.id, ..it }).collect();
@@ -39,7 +40,7 @@ impl Client {
         hidden: &KeyspaceState,
         live: &KeyspaceState,
     ) -> Result<bool, ClientError> {
-        // Of all copies, only those with more partitions than their origin report no `former`.
+        // A restored copy names its origin in `former`, unless the copy has more partitions.
         let has_grown = hidden.stage == KeyspaceStage::Restoring && hidden.former.is_none();
         // A keyspace that was created after the copy merely has the same name as its origin.
         if !has_grown || hidden.created_ms < live.created_ms {

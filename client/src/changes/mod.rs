@@ -216,7 +216,8 @@ impl Changes {
     /// # Errors
     /// As [`subscribe`](Self::subscribe), and [`ClientError::PartitionsLost`] without a majority.
     pub async fn confirmed_ends(self) -> Result<LogCursor, ClientError> {
-        // No event has this stamp, so the stream returns none.
+        // A stream that starts after every possible stamp returns no events. It only waits for the
+        // replicas to confirm the ends, and moves its cursor there.
         let after_all = Stamp::new(HybridTime::MAX, NodeId(0));
         let mut stream = self.from(after_all).follow(false).await?;
         while stream.next().await?.is_some() {}

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Each time is a stamp of 16 bytes. Nodes before data format 5 know only the first form.
-//! `indexed_offsets.rs` puts a prefix before the other two, which begins with 3.
+//! The first byte 3 is reserved: `indexed_offsets.rs` uses it to wrap a cursor together with log offsets.
 
 use bytes::Bytes;
 use starling_clock::Stamp;

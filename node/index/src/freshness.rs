@@ -101,7 +101,8 @@ pub(crate) fn stamp_of(index: &Index, freshness: &Freshness) -> Option<Stamp> {
     Some(Stamp::new(time, NodeId(u64::MAX)))
 }
 
-/// The offsets up to which an index has all changes, once it has reached this fixed `freshness`.
+/// The end offsets of the logs that [`fix`] has stored in `freshness`. Once [`has_reached`] is true,
+/// the index has every change before them.
 pub(crate) fn offsets_of(index: &Index, freshness: &Freshness) -> IndexedOffsets {
     let Freshness::Offsets(numbers) = freshness else { return IndexedOffsets::default() };
     let partitions = index.source_info.partitions() as usize;

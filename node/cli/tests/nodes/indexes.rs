@@ -109,7 +109,7 @@ async fn a_row_that_moved_before_the_query_comes_once_although_its_stamp_is_ahea
     let mut cluster = Cluster::start(&[]);
     (2..=3).for_each(|id| cluster.join(id));
     cluster.succeeds("ring add 2 3 --wait");
-    // A node without a replica does not see the stamp before it begins the query.
+    // With one replica, the other nodes do not advance their clocks to the stamp of the last write.
     cluster.succeeds("keyspace create t -p 1 -r 1");
     let client = cluster.client().await;
     let table = client.keyspace("t");
@@ -128,7 +128,7 @@ async fn a_row_that_moved_before_the_query_comes_once_although_its_stamp_is_ahea
             keys.extend(rows.iter().map(|row| row["key"].as_str().unwrap()));
             let Some(next) = page["cursor"].as_str() else { return keys };
             cursor = format!("&cursor={next}");
-            // The clock passes the stamp while the query runs.
+            // The last write is stamped 300 ms ahead. Wait until that time falls within the query.
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
     };
