@@ -8,7 +8,8 @@ use super::check;
 use crate::check::Guarantee;
 use crate::check::testing::{Builder, KEYSPACE, stamp};
 use crate::history::{
-    Attempt, Expiring, Floor, IncidentKind, Outcome, Received, Seen, TimedRead, TimedWrite,
+    Attempt, Expiring, Floor, IncidentKind, Outcome, Received, RingFacts, Seen, TimedRead,
+    TimedWrite,
 };
 
 const KEY: &str = "k";
@@ -166,6 +167,28 @@ fn a_jump_excuses_only_if_most_nodes_were_down() {
         run.0.incident(1_150_000, node, IncidentKind::Started);
     }
     run.passes();
+}
+
+#[test]
+fn a_downtime_may_not_count_after_a_jump_of_the_only_node_that_stored_data() {
+    for (jumping_node, grown_us, is_excused) in
+        [(1, 500_000, true), (2, 500_000, false), (1, 50_000, false)]
+    {
+        let (run, value) = Run::new();
+        let mut run = run.with_faults().read(1_900, Some(&value));
+        let ring = |from_us, layout: &[u64]| RingFacts {
+            from_us,
+            layout: layout.iter().copied().map(NodeId).collect(),
+            ..RingFacts::default()
+        };
+        run.0.history.rings.extend([(1, ring(0, &[1])), (2, ring(grown_us, &[1, 2, 3]))]);
+        run.0.incident(100_000, jumping_node, IncidentKind::Clock { skew_ms: 9_000 });
+        for node in [1, 2, 3] {
+            run.0.incident(1_100_000, node, IncidentKind::Crashed { power: false });
+            run.0.incident(1_600_000, node, IncidentKind::Started);
+        }
+        if is_excused { run.passes() } else { run.fails("after its time") }
+    }
 }
 
 #[test]

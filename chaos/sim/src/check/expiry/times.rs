@@ -16,7 +16,7 @@ use std::ops::RangeInclusive;
 use starling_clock::NodeId;
 
 use crate::check::Excuse;
-use crate::history::{History, Incident, IncidentKind, TimedWrite};
+use crate::history::{History, Incident, IncidentKind, RingFacts, TimedWrite};
 
 /// How far the nodes' times differ by rounding and by the way of a report, in microseconds.
 const EXACT_US: u64 = 5_000;
@@ -117,17 +117,29 @@ fn back_us(history: &History, node: NodeId, jump_us: u64) -> Option<u64> {
     downtimes(history, node).into_iter().rfind(is_near).map(|it| *it.end())
 }
 
+/// The first moment at which half of the clocks that made the cluster time had been wrong. The cluster
+/// time can stay ahead of the wall clocks from then on, even if nodes with right clocks join later.
+fn misled_us(history: &History) -> Option<u64> {
+    let is_jump = |it: &&Incident| matches!(it.what, IncidentKind::Clock { .. });
+    let is_misled = |at_us: &u64| {
+        let ring = history.rings.values().rfind(|ring| ring.from_us <= *at_us);
+        let voters = ring.map_or_else(|| history.nodes.clone(), RingFacts::voters);
+        let was_wrong = |node: &&NodeId| {
+            history.incidents_of(**node).filter(is_jump).any(|it| it.at_us <= *at_us)
+        };
+        voters.len() <= 2 * voters.iter().filter(was_wrong).count()
+    };
+    let jumps = history.incidents.iter().filter(is_jump).map(|it| it.at_us);
+    jumps.chain(history.rings.values().map(|ring| ring.from_us)).filter(is_misled).min()
+}
+
 fn unmeasured(history: &History) -> Vec<RangeInclusive<u64>> {
     let all: Vec<_> = history.nodes.iter().flat_map(|&node| downtimes(history, node)).collect();
-    let were_wrong = |at_us: u64, node: &&NodeId| {
-        let mut before = history.incidents_of(**node).filter(|it| it.at_us <= at_us);
-        before.any(|it| matches!(it.what, IncidentKind::Clock { .. }))
-    };
+    let misled_us = misled_us(history);
     let mut periods = BTreeMap::new();
     for back_us in all.iter().map(|it| *it.end()) {
         let down = || all.iter().filter(|it| it.contains(&back_us));
-        let wrong = history.nodes.iter().filter(|node| were_wrong(back_us, node)).count();
-        if is_half(history, back_us, down().count()) && is_half(history, back_us, wrong) {
+        if is_half(history, back_us, down().count()) && misled_us.is_some_and(|us| us <= back_us) {
             let end_us =
                 periods.entry(down().map(|it| *it.start()).max().unwrap_or(back_us)).or_default();
             *end_us = back_us.max(*end_us);
