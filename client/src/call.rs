@@ -31,6 +31,7 @@ use crate::inner::Inner;
 use crate::routing::Routing;
 use crate::time::{self, Deadline};
 use crate::transport::TlsError;
+use crate::work::Needs;
 
 /// Where to send a request.
 #[derive(Clone, Copy, Debug)]
@@ -478,7 +479,8 @@ impl Driver<'_> {
         let request = self.request;
         let deadline = self.deadline;
         let usual_time = connection.usual_time();
-        let progress = connection.work();
+        let needs = self.route.routing.needs(request);
+        let progress = connection.work(needs);
         let Action::Send { header, mut wake_at } =
             self.handle(Event::Connected { usual_time, progress })
         else {
@@ -486,7 +488,7 @@ impl Driver<'_> {
         };
         let sent = AtomicBool::new(false);
         let asked_at = time::now();
-        let mut first = pin!(connection.ask(&header, request, &sent).fuse());
+        let mut first = pin!(connection.ask(&header, request, needs, &sent).fuse());
         let mut hedge = pin!(Fuse::terminated());
         loop {
             let event = tokio::select! {
@@ -505,13 +507,14 @@ impl Driver<'_> {
                     // A node that was no alternative when the round began may be one now.
                     self.route.routing = client.routing();
                     let sent = sent.load(Ordering::Relaxed);
-                    Event::Timeout { sent, progress: connection.work(), quiet: connection.quiet() }
+                    let (progress, quiet) = (connection.work(needs), connection.quiet(needs));
+                    Event::Timeout { sent, progress, quiet }
                 }
             };
             wake_at = match self.handle(event) {
                 Action::Wait(at) => at,
                 Action::Hedge { node, header, wake_at } => {
-                    hedge.set(ask_another(client, node, header, request, deadline).fuse());
+                    hedge.set(ask_another(client, node, header, request, needs, deadline).fuse());
                     wake_at
                 }
                 action => return action,
@@ -549,6 +552,7 @@ async fn ask_another(
     node: NodeId,
     header: Header,
     request: &Request,
+    needs: Needs,
     deadline: Deadline,
 ) -> Event {
     let Ok(connection) = client.nodes.connect(node, deadline).await else {
@@ -556,7 +560,7 @@ async fn ask_another(
     };
     // Connecting has used up part of the timeout.
     let header = Header { timeout_ms: retry::timeout_ms(deadline.remaining()), ..header };
-    match connection.ask(&header, request, &AtomicBool::new(false)).await {
+    match connection.ask(&header, request, needs, &AtomicBool::new(false)).await {
         Ok(response) => Event::Answered(Role::Hedge, response),
         Err(problem) => Event::Lost { role: Role::Hedge, sent: problem == NoAnswer::Lost },
     }

@@ -18,18 +18,18 @@ use std::time::Duration;
 use quinn::{Connection, RecvStream, VarInt};
 use starling_clock::NodeId;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
 
 use crate::time;
 use crate::transport::{
     FRAME_SIZE_MAX, Frame, FrameKind, FrameReader, LargeFrameBudget, LargeFrameHead, LocalNode,
     Outbox, PushError, negotiated_protocol, write_frame,
 };
+use crate::work::{Needs, Work, takes_work};
 use starling_wire::codec;
 use starling_wire::codec::bincode::Encode;
 use starling_wire::{
-    CLIENT_PROTOCOLS, ErrorCode, GroupResponse, Header, NODE_TOO_OLD, PROTOCOL_VERSION, Request,
-    Response, WireError, protocol_version,
+    CLIENT_PROTOCOLS, ErrorCode, Header, NODE_TOO_OLD, PROTOCOL_VERSION, Request, Response,
+    WireError, protocol_version,
 };
 
 /// Bytes of requests that wait for the network; further requests wait for room.
@@ -73,10 +73,7 @@ struct Shared {
     pending: Mutex<Pending>,
     /// Counts received data, to tell a slow node from a silent one.
     heard: AtomicU64,
-    /// The same without the answers that a node gives even if it is cut off from the cluster.
-    worked: AtomicU64,
-    /// When `worked` last grew.
-    worked_at: Mutex<Option<Instant>>,
+    work: Work,
     /// The mean time of the latest answers, in microseconds.
     usual_us: AtomicU64,
     /// Why the connection ended, if not closed by this side: closing it hides the reason.
@@ -84,16 +81,19 @@ struct Shared {
 }
 
 impl Shared {
-    fn hear(&self, is_work: bool) {
+    /// Records the response to a request that had these `needs`.
+    fn hear_response(&self, response: &Response, needs: Needs) {
         self.heard.fetch_add(1, Ordering::Relaxed);
-        if is_work {
-            *self.worked_at() = Some(time::now());
-            self.worked.fetch_add(1, Ordering::Relaxed);
+        if takes_work(response) {
+            self.work.record(needs);
         }
     }
 
-    fn worked_at(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.worked_at.lock().expect("nothing panics while it holds this lock")
+    /// Records a piece of a response. Other responses may be queued behind it, so every request has
+    /// a reason to wait.
+    fn hear_piece(&self) {
+        self.heard.fetch_add(1, Ordering::Relaxed);
+        self.work.record(Needs::SeveralNodes);
     }
 
     fn pending(&self) -> MutexGuard<'_, Pending> {
@@ -112,12 +112,19 @@ struct Pending {
 #[derive(Debug, Default)]
 struct Slot {
     generation: u32,
-    asker: Option<oneshot::Sender<Response>>,
+    waiter: Option<Waiter>,
+}
+
+/// A request that waits for its response.
+#[derive(Debug)]
+struct Waiter {
+    asker: oneshot::Sender<Response>,
+    needs: Needs,
 }
 
 impl Pending {
     /// Adds a waiter and returns its id; `None` if the connection is lost.
-    fn insert(&mut self, asker: oneshot::Sender<Response>) -> Option<u64> {
+    fn insert(&mut self, asker: oneshot::Sender<Response>, needs: Needs) -> Option<u64> {
         if self.lost {
             return None;
         }
@@ -126,21 +133,21 @@ impl Pending {
             u32::try_from(self.slots.len() - 1).expect("in_flight_max bounds the slots")
         });
         let slot = &mut self.slots[index as usize];
-        slot.asker = Some(asker);
+        slot.waiter = Some(Waiter { asker, needs });
         Some(u64::from(slot.generation) << 32 | u64::from(index))
     }
 
     /// Removes and returns the waiter for `id`.
-    fn take(&mut self, id: u64) -> Option<oneshot::Sender<Response>> {
+    fn take(&mut self, id: u64) -> Option<Waiter> {
         let index = u32::try_from(id & u64::from(u32::MAX)).expect("masked");
         let slot = self.slots.get_mut(index as usize)?;
         if u64::from(slot.generation) != id >> 32 {
             return None;
         }
-        let asker = slot.asker.take()?;
+        let waiter = slot.waiter.take()?;
         slot.generation = slot.generation.wrapping_add(1);
         self.free.push(index);
-        Some(asker)
+        Some(waiter)
     }
 
     /// Drops all waiters, which tells them that the connection is lost.
@@ -201,19 +208,18 @@ impl NodeConnection {
         self.with_upload(self.shared.heard.load(Ordering::Relaxed))
     }
 
-    /// Like [`Self::progress`], but changes only while the node gets work done.
-    pub(crate) fn work(&self) -> (u64, u64) {
-        self.with_upload(self.shared.worked.load(Ordering::Relaxed))
+    /// Like [`Self::progress`], but changes only while the node gets requests with these `needs` done.
+    pub(crate) fn work(&self, needs: Needs) -> (u64, u64) {
+        self.with_upload(self.shared.work.evidence_for(needs).count())
     }
 
     /// For how long [`Self::work`] has certainly not changed.
-    pub(crate) fn quiet(&self) -> Duration {
+    pub(crate) fn quiet(&self, needs: Needs) -> Duration {
         if matches!(&self.link, Link::Quic { outbox, .. } if outbox.is_uploading()) {
             return Duration::ZERO;
         }
-        self.shared
-            .worked_at()
-            .map_or(Duration::ZERO, |at| time::now().saturating_duration_since(at))
+        let last_at = self.shared.work.evidence_for(needs).last_at();
+        last_at.map_or(Duration::ZERO, |at| time::now().saturating_duration_since(at))
     }
 
     fn with_upload(&self, heard: u64) -> (u64, u64) {
@@ -267,6 +273,7 @@ impl NodeConnection {
         &self,
         header: &Header,
         request: &Request,
+        needs: Needs,
         sent: &AtomicBool,
     ) -> Result<Response, NoAnswer> {
         let (node, protocol, needed) = (self.node, self.protocol, request.protocol());
@@ -281,13 +288,12 @@ impl NodeConnection {
                 if let Some(Err(error)) = local.as_ref().map(|local| local.authorize(request)) {
                     return Ok(Response::Error(error));
                 }
-                self.ask_over_quic(outbox, header, request, sent).await
+                self.ask_over_quic(outbox, header, request, needs, sent).await
             }
             Link::Local(local) => {
                 sent.store(true, Ordering::Relaxed);
                 let response = local.request(*header, request.clone()).await;
-                self.shared.hear(response.as_ref().is_none_or(takes_work));
-                response.ok_or(NoAnswer::Lost)
+                response.inspect(|it| self.shared.hear_response(it, needs)).ok_or(NoAnswer::Lost)
             }
         }
     }
@@ -297,10 +303,11 @@ impl NodeConnection {
         outbox: &Outbox,
         header: &Header,
         request: &Request,
+        needs: Needs,
         sent: &AtomicBool,
     ) -> Result<Response, NoAnswer> {
         let (asker, answer) = oneshot::channel();
-        let id = self.shared.pending().insert(asker).ok_or(NoAnswer::NotSent)?;
+        let id = self.shared.pending().insert(asker, needs).ok_or(NoAnswer::NotSent)?;
         let ticket = Ticket { shared: &self.shared, id };
         let body = |out: &mut Vec<u8>| {
             codec::encode(header, out);
@@ -322,7 +329,9 @@ impl NodeConnection {
     /// Sends a small request whose answer nobody waits for. A node learns of the shared stream only
     /// with its first byte, and until then has no way to answer a large request.
     fn open_stream(&self, outbox: &Outbox, header: &Header) {
-        let Some(id) = self.shared.pending().insert(oneshot::channel().0) else { return };
+        let Some(id) = self.shared.pending().insert(oneshot::channel().0, Needs::OneNode) else {
+            return;
+        };
         let _ticket = Ticket { shared: &self.shared, id };
         let body = |out: &mut Vec<u8>| {
             codec::encode(header, out);
@@ -393,7 +402,7 @@ async fn deliver_all(shared: &Shared, reader: &mut FrameReader) -> Result<Infall
             is_partial = false;
         }
         if is_partial {
-            shared.hear(true);
+            shared.hear_piece();
         }
     }
     Err("the node closed the stream".to_owned())
@@ -405,7 +414,7 @@ async fn accept_large(shared: Arc<Shared>, quic: Connection, budget: LargeFrameB
     while let Ok(mut stream) = quic.accept_uni().await {
         let (shared, quic, budget) = (shared.clone(), quic.clone(), budget.clone());
         tokio::spawn(async move {
-            let arrived = || shared.hear(true);
+            let arrived = || shared.hear_piece();
             let large = match LargeFrameHead::read(&mut stream).await {
                 Ok(head) => head.read_body(&mut stream, &budget, arrived).await,
                 Err(error) => Err(error),
@@ -429,35 +438,13 @@ fn deliver(shared: &Shared, frame: Frame<'_>) -> Result<(), String> {
     }
     // A response that nobody waits for any more still tells whether the node works.
     let response = codec::decode(frame.body).map_err(|error| error.to_string())?;
-    shared.hear(takes_work(&response));
-    let asker = shared.pending().take(frame.id);
-    if let Some(asker) = asker {
+    let waiter = shared.pending().take(frame.id);
+    shared.hear_response(&response, waiter.as_ref().map_or_else(Needs::default, |it| it.needs));
+    if let Some(Waiter { asker, .. }) = waiter {
         // The caller may have gone just now.
         let _ = asker.send(response);
     }
     Ok(())
-}
-
-/// Whether a response shows that its node works. A node that is cut off from the cluster still
-/// describes the cluster and itself, refuses new requests, and fails those that it has accepted.
-fn takes_work(response: &Response) -> bool {
-    !matches!(
-        response,
-        Response::Error(_)
-            | Response::Group(GroupResponse::Refused(_))
-            | Response::Topology(_)
-            | Response::Keyspaces { .. }
-            | Response::KeyspaceLayouts { .. }
-            | Response::KeyspaceDefinitions { .. }
-            | Response::KeyspaceStates { .. }
-            | Response::Standbys(_)
-            | Response::Status(_)
-            | Response::Release(_)
-            | Response::Load(_)
-            | Response::Usage(_)
-            | Response::Process(_)
-            | Response::Facts(_)
-    )
 }
 
 #[cfg(test)]
@@ -466,7 +453,7 @@ mod tests {
 
     fn ask(pending: &mut Pending) -> (u64, oneshot::Receiver<Response>) {
         let (asker, answer) = oneshot::channel();
-        (pending.insert(asker).unwrap(), answer)
+        (pending.insert(asker, Needs::OneNode).unwrap(), answer)
     }
 
     #[test]
@@ -490,6 +477,6 @@ mod tests {
         let (_, mut answer) = ask(&mut pending);
         pending.lose();
         assert_eq!(answer.try_recv(), Err(oneshot::error::TryRecvError::Closed));
-        assert!(pending.insert(oneshot::channel().0).is_none());
+        assert!(pending.insert(oneshot::channel().0, Needs::OneNode).is_none());
     }
 }

@@ -90,6 +90,7 @@ pub mod transport;
 mod ttl;
 mod usage;
 mod users;
+mod work;
 
 pub use bytes::Bytes;
 pub use changes::{

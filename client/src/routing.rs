@@ -17,10 +17,11 @@ use starling_client_core::Health;
 use starling_clock::NodeId;
 use starling_event::Partitioning;
 use starling_wire::codec::List;
-use starling_wire::{KeyspaceInfo, KeyspaceOption, Layout, RingTable, Topology};
+use starling_wire::{KeyspaceInfo, KeyspaceOption, Layout, Level, Request, RingTable, Topology};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::transport::LocalNode;
+use crate::work::Needs;
 
 /// Reads go to the same node this many times in a row. They share packets then, and each carries
 /// the acknowledgement of the answer before.
@@ -79,6 +80,10 @@ struct Placed {
     /// Set for a topic, whose `cut` may have more partitions.
     topic_partitions: Option<u32>,
     homes: Arc<Homes>,
+    read_level: Level,
+    write_level: Level,
+    /// Whether every write goes through the log, and so needs a majority at any level.
+    is_ordered: bool,
 }
 
 impl Routing {
@@ -102,7 +107,7 @@ impl Routing {
                 );
             }
         }
-        let by_keyspace = keyspaces.iter().filter_map(|(keyspace, layout, _)| {
+        let by_keyspace = keyspaces.iter().filter_map(|(keyspace, layout, options)| {
             let KeyspaceInfo { id, settings, ring_partition } = keyspace;
             let (first, count) = (*ring_partition, settings.partitions);
             let cut = Partitioning::from_parts(first, count, topology.partitions)?;
@@ -112,7 +117,16 @@ impl Routing {
                 None => cut.with_separator(layout.separator),
             };
             let homes = by_replication.get(&settings.replication)?.clone();
-            Some((settings.name.0.clone(), Placed { id: *id, cut, topic_partitions, homes }))
+            let placed = Placed {
+                id: *id,
+                cut,
+                topic_partitions,
+                homes,
+                read_level: settings.read_level,
+                write_level: settings.write_level,
+                is_ordered: KeyspaceOption::find(options, KeyspaceOption::ORDERED).is_some(),
+            };
+            Some((settings.name.0.clone(), placed))
         });
         let by_keyspace = by_keyspace.collect();
         let topology = Topology { tables: List::default(), ..topology };
@@ -196,6 +210,26 @@ impl Routing {
         self.by_keyspace.get(keyspace).is_some_and(|placed| placed.topic_partitions.is_some())
     }
 
+    /// How many nodes a request needs, by its level or the default of its keyspace.
+    pub(crate) fn needs(&self, request: &Request) -> Needs {
+        let (keyspace, level) = match request {
+            Request::Write { keyspace, level, condition: None, .. }
+            | Request::Get { keyspace, level, .. }
+            | Request::History { keyspace, level, .. }
+            | Request::Scan { keyspace, level, .. }
+            | Request::Range { keyspace, level, .. } => (keyspace, *level),
+            Request::ScanAt { keyspace, scan } => (keyspace, scan.level),
+            _ => return Needs::default(),
+        };
+        let Some(placed) = self.by_keyspace.get(keyspace.as_str()) else { return Needs::default() };
+        let level = match request {
+            Request::Write { .. } if placed.is_ordered => Level::Quorum,
+            Request::Write { .. } => level.unwrap_or(placed.write_level),
+            _ => level.unwrap_or(placed.read_level),
+        };
+        Needs::at_level(level, placed.homes.count)
+    }
+
     /// How likely a node is to answer; `has_failed`: it failed recently.
     pub(crate) fn health(&self, node: NodeId, has_failed: bool) -> Health {
         let told = self.health.get(&node).copied().unwrap_or(Health::Doubtful);
@@ -256,7 +290,8 @@ fn in_turn(count: usize, turn: usize) -> impl Iterator<Item = usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use starling_wire::{KeyspaceSettings, Liveness, MemberInfo};
+    use starling_wire::codec::{Blob, WireAttributes};
+    use starling_wire::{Action, Condition, KeyspaceSettings, Liveness, MemberInfo};
 
     const PARTITIONS: u32 = 64;
 
@@ -310,6 +345,36 @@ mod tests {
             tried.push(node);
         }
         tried
+    }
+
+    #[test]
+    fn a_request_needs_one_node_by_its_level_or_the_default_of_its_keyspace() {
+        let needs_one = |keyspace: &Listed, request: Request| {
+            let nodes = topology(&[Liveness::Alive; 3]);
+            Routing::new(nodes, std::slice::from_ref(keyspace), None).needs(&request)
+                == Needs::OneNode
+        };
+        let get =
+            |level| Request::Get { keyspace: "k".into(), key: Blob::default(), at: None, level };
+        let put = |condition| Request::Write {
+            keyspace: "k".into(),
+            key: Blob::default(),
+            action: Action::Put,
+            attributes: WireAttributes::default(),
+            payload: Blob::default(),
+            level: Some(Level::One),
+            durability: None,
+            condition,
+        };
+        let mut listed = keyspace(3);
+        assert!(needs_one(&keyspace(1), get(None)));
+        assert!(needs_one(&listed, get(Some(Level::One))) && !needs_one(&listed, get(None)));
+        assert!(needs_one(&listed, put(None)) && !needs_one(&listed, put(Some(Condition::Absent))));
+
+        listed.0.settings.read_level = Level::One;
+        listed.2 = vec![KeyspaceOption { tag: KeyspaceOption::ORDERED, value: 1 }].into();
+        assert!(needs_one(&listed, get(None)) && !needs_one(&listed, get(Some(Level::Quorum))));
+        assert!(!needs_one(&listed, put(None)));
     }
 
     #[test]

@@ -18,6 +18,7 @@ use crate::exchange::{Exchange, ExchangeError};
 use crate::inner::Inner;
 use crate::time::Deadline;
 use crate::transport::{BudgetShare, FrameKind};
+use crate::work::Needs;
 
 const KINDS: (FrameKind, FrameKind) = (FrameKind::LogRequest, FrameKind::LogItem);
 /// Items of a stream that the consumer has or that wait for it.
@@ -189,7 +190,8 @@ async fn until_silent(inner: &Inner, node: NodeId, silence: Duration) {
         if quiet_checks == CHECKS_PER_SILENCE / 2 {
             quiet_checks = 0;
             let (request, sent) = (Request::Topology { tables: false }, AtomicBool::new(false));
-            let asked = timeout(silence, connection.ask(&header, &request, &sent)).await;
+            let asked =
+                timeout(silence, connection.ask(&header, &request, Needs::OneNode, &sent)).await;
             if asked.is_err() && connection.progress() == before {
                 return;
             }

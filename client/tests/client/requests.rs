@@ -296,6 +296,36 @@ async fn answers_that_need_no_other_node_do_not_keep_a_request_at_their_node() {
     }
 }
 
+/// A node that is cut off from its peers still answers reads at ONE.
+#[tokio::test]
+async fn reads_at_level_one_do_not_keep_a_write_at_their_node() {
+    let mut cluster = Cluster::start(2, 2);
+    let keyspace = cluster.connect().await.keyspace("k");
+    let home = cluster.home_of(b"key", 2)[0];
+    let write = tokio::spawn(keyspace.put("key", "payload").send());
+    let stuck = cluster.asked().await;
+    assert_eq!(stuck.node, home.0);
+    let reading = tokio::spawn(async move {
+        while keyspace.get("other").level(Level::One).coordinator(home).await.is_ok() {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    });
+    let answer_reads = async {
+        loop {
+            let asked = cluster.asked().await;
+            if asked.key() == b"key" {
+                break asked;
+            }
+            asked.answer(&value(1_000_000, b"local"));
+        }
+    };
+    let second = soon(answer_reads).await;
+    assert_ne!(second.node, home.0);
+    second.answer(&written(1_000_100));
+    soon(write).await.unwrap().unwrap();
+    reading.abort();
+}
+
 /// Long before a node counts as silent.
 #[tokio::test]
 async fn another_node_is_asked_as_well_and_its_answer_counts() {
