@@ -1,6 +1,9 @@
 //! Keyspaces grow to more partitions, and their readers go on.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
 use starling_client::{
@@ -173,6 +176,57 @@ async fn an_impossible_growth_changes_nothing() {
     assert_eq!(cluster.succeeds("keyspace list --dropped").matches("orders").count(), 0);
     cluster.succeeds("backup restore backups -k orders --as wide --partitions 32");
     assert_eq!(cluster.succeeds("get -k wide key").trim(), "value");
+}
+
+/// A file system of 1 GiB in memory, which is unmounted when this is dropped.
+struct SmallDisk(PathBuf);
+
+impl SmallDisk {
+    /// `None` without the privilege to mount.
+    fn mount(at: PathBuf) -> Option<Self> {
+        fs::create_dir(&at).unwrap();
+        let mut mount = Command::new("mount");
+        let output = mount.args(["-t", "tmpfs", "-o", "size=1g", "starling"]).arg(&at).output();
+        output.ok()?.status.success().then(|| Self(at))
+    }
+
+    fn resize(&self, bytes: u64) {
+        let options = format!("remount,size={bytes}");
+        let status = Command::new("mount").args(["-o", &options]).arg(&self.0).status();
+        assert!(status.unwrap().success());
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        // A panic here would hide the test's own failure.
+        let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
+    }
+}
+
+#[tokio::test]
+async fn a_growth_is_refused_until_every_disk_has_room_for_the_copy() {
+    let mut cluster = Cluster::start(&[]);
+    let Some(disk) = SmallDisk::mount(cluster.data_dir(2)) else {
+        return eprintln!("skipped: mounting a small disk needs root");
+    };
+    cluster.join(2);
+    cluster.succeeds("ring add 2 --wait");
+    cluster.succeeds("keyspace create orders -p 2 --replication 2");
+    put(&cluster.client().await, 0..100, 100_000).await;
+    let preview = json(&cluster, "keyspace grow orders -p 4 --dry-run");
+    let [needed, free] =
+        ["needs_bytes", "free_bytes"].map(|name| preview["nodes"][1][name].as_u64().unwrap());
+    assert!(needed >= 10_000_000, "{preview}");
+
+    disk.resize((1 << 30) - free + needed / 4);
+    let refused = cluster.run("keyspace grow orders -p 4");
+    fails(&refused, 2, "node 2 needs about");
+    assert_eq!(cluster.succeeds("keyspace list --dropped").matches("orders").count(), 0);
+    assert!(!cluster.dir.path().join("starling-grow-orders").exists());
+
+    disk.resize(1 << 30);
+    assert_eq!(json(&cluster, "keyspace grow orders -p 4")["partitions"], 4);
 }
 
 #[tokio::test]
