@@ -40,3 +40,5 @@ pub use error::{JoinError, NodeError};
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub use listeners::kafka::fuzzing;
+#[doc(hidden)] // for the command line
+pub use starling_index::check_indexed_partitions;

@@ -106,7 +106,8 @@ pub(crate) fn stamp_of(index: &Index, freshness: &Freshness) -> Option<Stamp> {
 pub(crate) fn offsets_of(index: &Index, freshness: &Freshness) -> IndexedOffsets {
     let Freshness::Offsets(numbers) = freshness else { return IndexedOffsets::default() };
     let partitions = index.source_info.partitions() as usize;
-    IndexedOffsets(numbers.0.iter().copied().take(partitions).collect())
+    let ends = numbers.0.iter().copied().take(partitions).collect();
+    IndexedOffsets { keyspace: index.source_info.id.0, ends }
 }
 
 /// Where each log ends, once it has all writes that were acknowledged before.

@@ -53,5 +53,5 @@ pub use host::{
     BATCHES_MAX, Change, ChangeStream, ClockReading, Host, Item, Permit, Start, Subscription, Work,
     before,
 };
-pub use requests::{answer, keyspace_for};
+pub use requests::{answer, check_indexed_partitions, keyspace_for};
 pub use supervisor::supervise;

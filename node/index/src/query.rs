@@ -56,7 +56,7 @@ pub(crate) async fn answer(
         range: Range::of(&index.fields, fixed, &query, after)?,
         limit: if filter.only_count { ROWS_MAX } else { query.limit.clamp(1, ROWS_MAX) },
         filter,
-        indexed: indexed.unwrap_or_default(),
+        indexed: indexed.unwrap_or_default().continue_in(&index.source_info)?,
         rows: Vec::new(),
         bytes: 0,
     };
@@ -131,8 +131,8 @@ struct Page<'a> {
 }
 
 impl Page<'_> {
-    /// Notes which changes the index has when the query begins, and returns the stamp up to which it has
-    /// all of them. Returns `None` if the query will not search for moved rows.
+    /// Stores in `self.indexed` which changes the index has when the query begins, and returns the stamp
+    /// up to which it has all of them. Returns `None` if the query will not search for moved rows.
     fn note_beginning(&mut self, reached: &Freshness) -> Option<Stamp> {
         let index = self.reader.index;
         let features = index.host.snapshot().features();

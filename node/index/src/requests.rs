@@ -235,8 +235,15 @@ fn check_new(snapshot: &Snapshot, source: &Keyspace, spec: &IndexSpec) -> Result
     // No indexer follows a dropped keyspace, so its indexes take no subscriptions.
     let indexes = snapshot.keyspaces.iter().flat_map(|live| snapshot.keyspaces.indexes(live.id));
     let partitions = indexes.map(|(_, entries)| entries.partitions()).sum::<u32>();
-    let partitions = partitions + source.partitions();
-    if PARTITIONS_PER_NODE_MAX * snapshot.storing < partitions as usize {
+    check_indexed_partitions(partitions + source.partitions(), snapshot.storing)
+}
+
+/// Checks that a cluster in which `nodes` store data can have indexes with so many partitions in all.
+///
+/// # Errors
+/// [`Error::Refused`], which names the limit.
+pub fn check_indexed_partitions(partitions: u32, nodes: usize) -> Result<(), Error> {
+    if PARTITIONS_PER_NODE_MAX * nodes < partitions as usize {
         let problem = format!(
             "all indexes together would have {partitions} partitions, and the limit is {PARTITIONS_PER_NODE_MAX} for each node: drop one, or add nodes"
         );

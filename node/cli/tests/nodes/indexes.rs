@@ -138,6 +138,37 @@ async fn a_row_that_moved_before_the_query_comes_once_although_its_stamp_is_ahea
 }
 
 #[tokio::test]
+async fn a_query_goes_on_after_a_growth_but_not_after_a_restore() {
+    let cluster = Cluster::start(&[]);
+    cluster.succeeds("keyspace create t -p 1");
+    let table = cluster.client().await.keyspace("t");
+    table.index("i").create("f").await.unwrap();
+    for (key, field) in [("a", "1"), ("b", "2"), ("c", "3")] {
+        set(&table, key, field).await;
+    }
+    cluster.succeeds("backup create backups");
+    // The restore moves this row back behind the cursor, and leaves no trace of that in the log.
+    set(&table, "a", "9").await;
+    let query = || table.index("i").query().from(0).page_size(1);
+    let after_first_page = async || {
+        let mut pages = query().pages();
+        pages.next().await.unwrap();
+        pages.cursor().unwrap()
+    };
+
+    let cursor = after_first_page().await;
+    cluster.succeeds("keyspace grow t -p 4");
+    assert_eq!(keys(query().resume(cursor)).await, ["c", "a"]);
+
+    let cursor = after_first_page().await;
+    cluster.succeeds("keyspace drop t --yes");
+    cluster.succeeds("backup restore backups -k t");
+    let refusal = query().resume(cursor).collect().await.unwrap_err();
+    assert!(refusal.to_string().contains("start the query again"), "{refusal}");
+    assert_eq!(keys(query()).await, ["a", "b", "c"]);
+}
+
+#[tokio::test]
 async fn a_row_that_moves_within_the_range_is_not_missed() {
     let cluster = Cluster::start(&[]);
     cluster.succeeds("keyspace create t -p 1");
