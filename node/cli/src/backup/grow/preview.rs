@@ -5,6 +5,7 @@ use std::fmt::Write;
 use serde_json::json;
 use starling_client::{Client, GroupInfo, NodeId};
 use starling_core::keyspaces::{IndexSpec, KeyspaceSpec, is_internal};
+use starling_node::check_indexed_partitions;
 use starling_node::usage::{Kept, log_bytes};
 use starling_wire::{KeyspaceStage, KeyspaceState, StandbyPhase};
 
@@ -59,6 +60,10 @@ impl<'a> Preview<'a> {
             nodes.push(Room { node, needed, free: client.status(node).await?.storage.free_bytes });
         }
         let (states, _) = client.keyspace_states().await?;
+        // Writers wait for a growth that is in its last step, so an index must not hold that up.
+        if !is_stopped {
+            check_indexes(&states, keyspace, partitions, client.last_topology().members.len())?;
+        }
         let indexes = states.iter().filter_map(|it| IndexSpec::of(&it.name));
         Ok(Self {
             keyspace,
@@ -182,6 +187,26 @@ fn check_possible(
     } else {
         Ok(spec)
     }
+}
+
+/// Refuses a growth after which the keyspace's indexes could not be built again.
+fn check_indexes(
+    states: &[KeyspaceState],
+    keyspace: &KeyspaceState,
+    partitions: u32,
+    nodes: usize,
+) -> Result<(), Failure> {
+    let sources = states.iter().filter_map(|it| IndexSpec::of(&it.name)).filter_map(|index| {
+        states.iter().find(|source| source.id == index.source.0 && source.is_in_use())
+    });
+    let (own, others): (Vec<_>, Vec<_>) = sources.partition(|source| source.id == keyspace.id);
+    if own.is_empty() {
+        return Ok(());
+    }
+    let all = own.iter().map(|_| partitions).chain(others.iter().map(|it| it.partitions));
+    check_indexed_partitions(all.sum(), nodes).map_err(|refusal| {
+        Failure::Usage(format!("keyspace {} cannot grow: {refusal}", keyspace.name.as_str()))
+    })
 }
 
 /// The groups that read a keyspace or have offsets in it, each with its number of members.

@@ -178,15 +178,31 @@ async fn an_impossible_growth_changes_nothing() {
     assert_eq!(cluster.succeeds("get -k wide key").trim(), "value");
 }
 
-/// A file system of 1 GiB in memory, which is unmounted when this is dropped.
+#[tokio::test]
+async fn a_growth_is_refused_if_its_indexes_would_have_too_many_partitions() {
+    let cluster = cluster_of(1);
+    cluster.succeeds("keyspace create orders -p 1");
+    for name in ["a", "b", "c", "d", "e"] {
+        cluster.succeeds(&format!("index create -k orders {name} --field {name}"));
+    }
+    for command in ["keyspace grow orders -p 64 --dry-run", "keyspace grow orders -p 64"] {
+        fails(&cluster.run(command), 2, "all indexes together would have 320 partitions");
+    }
+    assert_eq!(cluster.succeeds("keyspace list --dropped").matches("orders").count(), 0);
+}
+
+/// The size of a [`SmallDisk`] when it is mounted.
+const DISK_BYTES: u64 = 1 << 30;
+
+/// A file system in memory, which is unmounted when this is dropped.
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
     /// `None` without the privilege to mount.
     fn mount(at: PathBuf) -> Option<Self> {
         fs::create_dir(&at).unwrap();
-        let mut mount = Command::new("mount");
-        let output = mount.args(["-t", "tmpfs", "-o", "size=1g", "starling"]).arg(&at).output();
+        let (mut mount, size) = (Command::new("mount"), format!("size={DISK_BYTES}"));
+        let output = mount.args(["-t", "tmpfs", "-o", &size, "starling"]).arg(&at).output();
         output.ok()?.status.success().then(|| Self(at))
     }
 
@@ -219,13 +235,14 @@ async fn a_growth_is_refused_until_every_disk_has_room_for_the_copy() {
         ["needs_bytes", "free_bytes"].map(|name| preview["nodes"][1][name].as_u64().unwrap());
     assert!(needed >= 10_000_000, "{preview}");
 
-    disk.resize((1 << 30) - free + needed / 4);
+    let used = DISK_BYTES - free;
+    disk.resize(used + needed / 4);
     let refused = cluster.run("keyspace grow orders -p 4");
     fails(&refused, 2, "node 2 needs about");
     assert_eq!(cluster.succeeds("keyspace list --dropped").matches("orders").count(), 0);
     assert!(!cluster.dir.path().join("starling-grow-orders").exists());
 
-    disk.resize(1 << 30);
+    disk.resize(DISK_BYTES);
     assert_eq!(json(&cluster, "keyspace grow orders -p 4")["partitions"], 4);
 }
 
@@ -238,7 +255,7 @@ async fn the_default_keyspace_grows_and_a_killed_growth_is_repeated() {
         default.put(key.to_string(), "value").await.unwrap();
     }
     for wait_ms in [50, 100, 200, 300, 400, 600] {
-        let mut growth = std::process::Command::new(env!("CARGO_BIN_EXE_starling"));
+        let mut growth = Command::new(env!("CARGO_BIN_EXE_starling"));
         growth.args(["keyspace", "grow", "default", "-p", "32", "--tls", "1/tls", "--connect"]);
         growth.arg(cluster.seed()).current_dir(cluster.dir.path());
         let _killed_when_dropped = crate::harness::Process::spawn(&mut growth).unwrap();
