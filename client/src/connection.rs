@@ -24,7 +24,7 @@ use crate::transport::{
     FRAME_SIZE_MAX, Frame, FrameKind, FrameReader, LargeFrameBudget, LargeFrameHead, LocalNode,
     Outbox, PushError, negotiated_protocol, write_frame,
 };
-use crate::work::{Needs, Work, takes_work};
+use crate::work::{Needs, Work, is_evidence_of_work};
 use starling_wire::codec;
 use starling_wire::codec::bincode::Encode;
 use starling_wire::{
@@ -84,7 +84,7 @@ impl Shared {
     /// Records the response to a request that had these `needs`.
     fn hear_response(&self, response: &Response, needs: Needs) {
         self.heard.fetch_add(1, Ordering::Relaxed);
-        if takes_work(response) {
+        if is_evidence_of_work(response) {
             self.work.record(needs);
         }
     }
@@ -93,7 +93,7 @@ impl Shared {
     /// a reason to wait.
     fn hear_piece(&self) {
         self.heard.fetch_add(1, Ordering::Relaxed);
-        self.work.record(Needs::SeveralNodes);
+        self.work.record_for_all();
     }
 
     fn pending(&self) -> MutexGuard<'_, Pending> {
@@ -208,7 +208,7 @@ impl NodeConnection {
         self.with_upload(self.shared.heard.load(Ordering::Relaxed))
     }
 
-    /// Like [`Self::progress`], but changes only while the node gets requests with these `needs` done.
+    /// Like [`Self::progress`], but changes only with work that is evidence for these `needs`.
     pub(crate) fn work(&self, needs: Needs) -> (u64, u64) {
         self.with_upload(self.shared.work.evidence_for(needs).count())
     }
@@ -439,7 +439,8 @@ fn deliver(shared: &Shared, frame: Frame<'_>) -> Result<(), String> {
     // A response that nobody waits for any more still tells whether the node works.
     let response = codec::decode(frame.body).map_err(|error| error.to_string())?;
     let waiter = shared.pending().take(frame.id);
-    shared.hear_response(&response, waiter.as_ref().map_or_else(Needs::default, |it| it.needs));
+    // What an abandoned request needed is forgotten, so its response proves no contact with other nodes.
+    shared.hear_response(&response, waiter.as_ref().map_or(Needs::OneNode, |it| it.needs));
     if let Some(Waiter { asker, .. }) = waiter {
         // The caller may have gone just now.
         let _ = asker.send(response);

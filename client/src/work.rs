@@ -41,13 +41,18 @@ pub(crate) struct Work {
 }
 
 impl Work {
-    /// Records that the node has got a request done that had these `needs`.
+    /// Records a completed request with these `needs`.
     pub(crate) fn record(&self, needs: Needs) {
         let now = time::now();
         self.all.add(now);
         if needs == Needs::SeveralNodes {
             self.with_other_nodes.add(now);
         }
+    }
+
+    /// Records work that gives every request a reason to wait.
+    pub(crate) fn record_for_all(&self) {
+        self.record(Needs::SeveralNodes);
     }
 
     /// The work that gives a request with these `needs` a reason to wait.
@@ -85,9 +90,9 @@ impl Tally {
     }
 }
 
-/// Whether a response shows that its node works. A node that is cut off from the cluster still
-/// describes the cluster and itself, refuses new requests, and fails those that it has accepted.
-pub(crate) fn takes_work(response: &Response) -> bool {
+/// Whether a response shows that its node works. Descriptions and errors do not: a node that is cut off
+/// from the cluster still describes it, refuses new requests, and fails those that it has accepted.
+pub(crate) fn is_evidence_of_work(response: &Response) -> bool {
     !matches!(
         response,
         Response::Error(_)

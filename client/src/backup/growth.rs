@@ -1,7 +1,7 @@
-//! Gives up a growth that was interrupted in its last step.
+//! Saves the offsets of consumer groups before the copy of an interrupted `keyspace grow` is purged.
 //!
-//! That step moves the offsets of groups from a keyspace to its *successor*, a hidden copy with more
-//! partitions. If the successor were simply purged, those groups would have no offsets left.
+//! The last step of a growth moves the offsets of groups from a keyspace to its *successor*, a hidden
+//! copy with more partitions. If the successor were simply purged, those groups would have no offsets left.
 
 use starling_wire::{GroupOffset, KeyspaceStage, KeyspaceState, StandbyPhase};
 
@@ -40,10 +40,10 @@ impl Client {
         hidden: &KeyspaceState,
         live: &KeyspaceState,
     ) -> Result<bool, ClientError> {
-        // A restored copy names its origin in `former`, unless the copy has more partitions.
-        let has_grown = hidden.stage == KeyspaceStage::Restoring && hidden.former.is_none();
-        // A keyspace that was created after the copy merely has the same name as its origin.
-        if !has_grown || hidden.created_ms < live.created_ms {
+        // Only a copy with more partitions than its origin has no `former`.
+        let is_grown_copy = hidden.stage == KeyspaceStage::Restoring && hidden.former.is_none();
+        // If `live` is newer than the copy, it is not the copy's origin.
+        if !is_grown_copy || hidden.created_ms < live.created_ms {
             return Ok(false);
         }
         let standbys = self.standbys().await?;

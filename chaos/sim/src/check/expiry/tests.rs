@@ -170,7 +170,7 @@ fn a_jump_excuses_only_if_most_nodes_were_down() {
 }
 
 #[test]
-fn a_downtime_may_not_count_after_a_jump_of_the_only_node_that_stored_data() {
+fn a_downtime_is_excused_after_a_jump_of_the_only_node_that_stored_data() {
     for (jumping_node, grown_us, is_excused) in
         [(1, 500_000, true), (2, 500_000, false), (1, 50_000, false)]
     {

@@ -117,7 +117,7 @@ fn back_us(history: &History, node: NodeId, jump_us: u64) -> Option<u64> {
     downtimes(history, node).into_iter().rfind(is_near).map(|it| *it.end())
 }
 
-/// The first moment at which half of the clocks that made the cluster time had been wrong. The cluster
+/// The first moment by which the clocks of at least half of the ring's voters had jumped. The cluster
 /// time can stay ahead of the wall clocks from then on, even if nodes with right clocks join later.
 fn misled_us(history: &History) -> Option<u64> {
     let is_jump = |it: &&Incident| matches!(it.what, IncidentKind::Clock { .. });
