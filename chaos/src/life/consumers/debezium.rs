@@ -3,7 +3,6 @@
 
 use std::process::Command;
 
-use bytes::Bytes;
 use serde_json::Value;
 
 use super::super::cluster::Access;
@@ -18,11 +17,14 @@ const FORMAT: &str = r#"{"partition": %p, "offset": %o, "key": %k, "envelope": [
 /// first event in a fetch.
 const FETCHES: usize = 6;
 const FETCH_BYTES_MIN: usize = 1 << 10;
+/// About how many bytes an envelope has besides its values.
+const ENVELOPE_BYTES: usize = 300;
 
 /// `earlier` tells the size of the logs.
 pub(super) async fn read(access: &Access, keyspace: &str, earlier: &Logs) -> Outcome<Envelopes> {
     let values = earlier.values().flatten().filter_map(|it| it.event.value.as_ref());
-    let partition_bytes = values.map(Bytes::len).sum::<usize>() / earlier.len().max(1);
+    let bytes = values.map(|value| value.len() + ENVELOPE_BYTES).sum::<usize>();
+    let partition_bytes = bytes / earlier.len().max(1);
     let fetch_bytes = (partition_bytes / FETCHES).max(FETCH_BYTES_MIN);
     let mut command = Command::new("kcat");
     command.args(["-C", "-q", "-e", "-o", "beginning", "-f", FORMAT]);

@@ -34,6 +34,10 @@ use super::typed::Table;
 use crate::io::time::wall_ms;
 use crate::json;
 
+/// About the fewest bytes that an envelope adds to its event. A fetch reckons with them, so that it does
+/// not look up the earlier versions of many more events than it can send.
+pub(super) const ENVELOPE_BYTES: usize = 250;
+
 /// Earlier versions are read until they have this many bytes. The last one may have more.
 const BEFORE_BYTES_MAX: usize = 4 << 20;
 
@@ -338,6 +342,27 @@ mod tests {
         assert_eq!(json("paid"), r#"{"value":"paid"}"#);
         assert_eq!(json("[1, 2]"), r#"{"value":[1,2]}"#);
         assert_eq!(json("{broken"), r#"{"value":"{broken"}"#);
+    }
+
+    #[test]
+    fn a_fetch_reckons_with_about_the_size_of_the_smallest_envelope() {
+        let source = Source {
+            version: "1.0.0",
+            connector: "starling",
+            name: "shop",
+            ts_ms: 1_800_000_000_000,
+            snapshot: "false",
+            db: "shop",
+            table: "orders",
+            partition: 0,
+            offset: 0,
+            stamp: "1800000000000.0@1".to_owned(),
+            expired: false,
+            erased: false,
+        };
+        let after = RowState::Value(Bytes::from_static(b"{}"));
+        let size = record(b"k", &RowState::Unwritten, &after, source, None).unwrap().size();
+        assert!((ENVELOPE_BYTES..ENVELOPE_BYTES * 5 / 4).contains(&size), "{size}");
     }
 
     #[test]

@@ -7,7 +7,7 @@ use starling_wire::{LogFrom, LogItem, LogRequest};
 use super::part::Part;
 use crate::envelopes::TYPED_SUFFIX;
 use crate::handle::{Subscription, Wanted};
-use crate::listeners::kafka::debezium::Changes;
+use crate::listeners::kafka::debezium::{Changes, ENVELOPE_BYTES};
 use crate::listeners::kafka::encode::{Encoded, Form, Format, Work};
 use crate::listeners::kafka::messages::{Code, FetchTopic};
 use crate::listeners::kafka::topic_ids::TopicId;
@@ -32,6 +32,15 @@ impl View {
             Some("") | None => Self::Events,
             Some(TYPED_SUFFIX) => Self::Typed { overhead: typed::overhead(keyspace.schema()) },
             Some(_) => Self::Envelopes,
+        }
+    }
+
+    /// About how many bytes a record has in addition to its event.
+    fn overhead(self) -> usize {
+        match self {
+            Self::Events => 0,
+            Self::Envelopes => ENVELOPE_BYTES,
+            Self::Typed { overhead } => overhead,
         }
     }
 }
@@ -130,7 +139,7 @@ impl Topic {
     }
 
     pub(super) fn take(&mut self, item: &LogItem, room: &mut usize) {
-        let overhead = if let View::Typed { overhead } = self.view { overhead } else { 0 };
+        let overhead = self.view.overhead();
         match item {
             LogItem::Batches(batches) => {
                 for batch in batches.iter() {
