@@ -2,13 +2,14 @@
 //! partition, that version is the newest one of the key before it, and no newer one was acked by a
 //! majority before the write began.
 //!
-//! Not judged: a write whose predecessor retention may have dropped from the log, versions that the
-//! home replicas may have lost (`losses.rs`), and dropped keyspaces (G10).
+//! Not judged: a write whose predecessor retention may have dropped from the log, the place of a write
+//! in a log that was lost afterwards (G7), versions that the home replicas may have lost (`losses.rs`),
+//! and dropped keyspaces (G10).
 
 use std::collections::BTreeMap;
 
 use starling_clock::Stamp;
-use starling_storage::{Action, Logged, Marks};
+use starling_storage::{Action, LogId, Logged, Marks};
 use starling_wire::Condition;
 
 use super::facts::{KeyOf, OfKey};
@@ -19,7 +20,7 @@ use crate::history::Operation;
 pub(super) fn check(facts: &Facts<'_>) -> Vec<Violation> {
     let logs = served(facts);
     let mut logs = logs.iter().filter(|(id, _)| !facts.is_dropped(id.keyspace));
-    let chained = logs.find_map(|(_, log)| chained(facts, log));
+    let chained = logs.find_map(|(id, log)| chained(facts, *id, log));
     let outdated = facts.keys.iter().find_map(|(key, of_key)| outdated(facts, *key, of_key));
     chained.into_iter().chain(outdated).collect()
 }
@@ -55,7 +56,8 @@ fn outdated(facts: &Facts<'_>, (name, key): KeyOf<'_>, of_key: &OfKey<'_>) -> Op
 }
 
 /// A conditional write that follows another version than the one it expects.
-fn chained(facts: &Facts<'_>, log: &Log<'_>) -> Option<Violation> {
+fn chained(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> {
+    let lost_us = facts.lost_us(id);
     let mut newest: BTreeMap<_, (Stamp, Action)> = BTreeMap::new();
     for Logged { change, marks, .. } in log.iter() {
         let event = &change.event;
@@ -64,10 +66,13 @@ fn chained(facts: &Facts<'_>, log: &Log<'_>) -> Option<Violation> {
         let request = facts.requests.get(&event.request);
         let attempts = request.iter().flat_map(|request| &request.attempts);
         let asked = attempts.map(|&attempt| &facts.history.operations[attempt]).next();
+        // A lost log is rebuilt from the versions that the replicas still hold.
+        let is_rebuilt = asked.is_some_and(|it| Some(it.from_us) <= lost_us);
+        let excuse = Excuse::Expired.when(is_unsure).or(Excuse::LogLost.when(is_rebuilt));
         if let Some(condition) =
             asked.filter(|it| it.request == event.request).and_then(Operation::condition)
             && !marks.has(Marks::AGAIN)
-            && facts.judges("writes in the log", Excuse::Expired.when(is_unsure))
+            && facts.judges("writes in the log", excuse)
         {
             let is_met = match condition {
                 Condition::Absent => before.is_none_or(|(_, action)| action == Action::Delete),
@@ -96,7 +101,7 @@ fn chained(facts: &Facts<'_>, log: &Log<'_>) -> Option<Violation> {
 mod tests {
     use super::super::testing::Builder;
     use super::*;
-    use crate::history::Command;
+    use crate::history::{Command, IncidentKind};
 
     /// A put of a key, and a conditional one.
     fn two(condition: Condition) -> Builder {
@@ -119,6 +124,20 @@ mod tests {
         for other in [Condition::Version(stamp(150)), Condition::Absent] {
             two(other).fails(check, Guarantee::Conditional, "and follows");
         }
+    }
+
+    #[test]
+    fn only_the_later_loss_of_the_log_excuses_a_missing_predecessor() {
+        let wiped = |nodes: &[u64], at_us| {
+            let mut builder = two(Condition::Version(super::super::testing::stamp(150, 1).into()));
+            for node in nodes {
+                builder.incident(at_us, *node, IncidentKind::Wiped);
+            }
+            builder
+        };
+        wiped(&[1, 2], 40).passes(check);
+        wiped(&[1, 2], 15).fails(check, Guarantee::Conditional, "and follows");
+        wiped(&[1], 40).fails(check, Guarantee::Conditional, "and follows");
     }
 
     /// Its stamp is older, so the log is in order.

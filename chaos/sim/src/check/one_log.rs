@@ -7,6 +7,7 @@
 //!   `durability.rs`, or if the answer said that it was late or superseded.
 //! - Events that may be at offsets which retention has dropped (G8), and whether a request counts
 //!   once if a change log no longer has its beginning: it has the ids of requests (G11).
+//! - The delete by which a restored replica stands in for one that is in the log (G10).
 //! - Whether everything got into the log if healing failed.
 //! - Dropped keyspaces (G10), and topics, which have a checker of their own.
 
@@ -14,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use starling_clock::{NodeId, Stamp};
 use starling_event::LogId;
-use starling_storage::{Logged, Marks};
+use starling_storage::{Action, Event, Logged, Marks};
 use starling_wire::RequestId;
 
 use super::facts::Acked;
@@ -23,7 +24,7 @@ use super::logs::version_stamp;
 use super::logs::{Log, served};
 use super::placement::Count;
 use super::{Excuse, Facts, Guarantee, Violation};
-use crate::history::Reply;
+use crate::history::{IncidentKind, Reply};
 use starling_storage::Role;
 
 type Logs<'a> = BTreeMap<LogId, Log<'a>>;
@@ -271,7 +272,8 @@ fn missing(
         let excuse = Excuse::Dropped
             .when(facts.is_dropped(event.keyspace))
             .or(Excuse::Unhealed.when(facts.history.healed_at_us.is_none()))
-            .or(Excuse::Expired.when(!is_logged && is_expired()));
+            .or(Excuse::Expired.when(!is_logged && is_expired()))
+            .or(Excuse::DiskGone.when(!is_logged && is_stand_in(facts, logs, node, event)));
         (facts.judges("held events in the log", excuse) && !is_logged).then(|| {
             let what =
                 format!("node {node} has {stamp}, which never got into {}", facts.log_name(id));
@@ -281,6 +283,20 @@ fn missing(
             violation(facts, what, evidence)
         })
     })
+}
+
+/// Whether a replica has made up this delete because its disk was restored from an older copy, and the
+/// other replicas had already dropped the real tombstone. The log must have the real delete instead.
+fn is_stand_in(facts: &Facts<'_>, logs: &Logs<'_>, node: NodeId, event: &Event) -> bool {
+    let is_real_delete = |logged: &Logged| {
+        let real = &logged.change.event;
+        real.key == event.key && real.action == Action::Delete && event.stamp < version_stamp(real)
+    };
+    event.action == Action::Delete
+        && event.request == RequestId::default()
+        && event.role() == Role::Plain
+        && facts.history.incidents_of(node).any(|it| it.what == IncidentKind::Wiped)
+        && logs.get(&event.log()).is_some_and(|log| log.iter().any(is_real_delete))
 }
 
 /// Where the log ends on each home replica, for people.
@@ -296,7 +312,6 @@ fn ends(facts: &Facts<'_>, id: LogId) -> BTreeSet<String> {
 mod tests {
     use super::super::testing::{Builder, stamp};
     use super::*;
-    use crate::history::IncidentKind;
 
     /// Two puts of a key, and their log on all nodes.
     fn two() -> Builder {
@@ -320,6 +335,25 @@ mod tests {
         log(&mut other, 3).iter_mut().zip(0..).for_each(|(logged, at)| logged.offset = at);
         let found = other.check(check);
         assert!(found[0].what.contains("at offset 0 on node 1"), "{found:?}");
+    }
+
+    #[test]
+    fn a_restored_replica_may_stand_in_for_a_delete_that_is_in_the_log() {
+        let with_stand_in = |is_deleted: bool, restored_node| {
+            let mut builder = two();
+            if is_deleted {
+                builder.delete("k", 1, 40..50, 300);
+                builder.cut();
+            }
+            let put = builder.event(1, stamp(200, 2));
+            builder
+                .hold(1, &Event { action: Action::Delete, request: RequestId::default(), ..put });
+            builder.incident(60, restored_node, IncidentKind::Wiped);
+            builder
+        };
+        with_stand_in(true, 1).passes(check);
+        with_stand_in(false, 1).fails(check, Guarantee::OneLog, "never got into");
+        with_stand_in(true, 2).fails(check, Guarantee::OneLog, "never got into");
     }
 
     #[test]
