@@ -81,7 +81,8 @@ struct Shared {
 }
 
 impl Shared {
-    /// Records the response to a request that had these `needs`.
+    /// Counts a response as a sign of life, and also as completed work if it shows any. `needs` says
+    /// whether the node had to reach other nodes for the request.
     fn hear_response(&self, response: &Response, needs: Needs) {
         self.heard.fetch_add(1, Ordering::Relaxed);
         if is_evidence_of_work(response) {

@@ -17,7 +17,7 @@ use crate::time;
 pub(crate) enum Needs {
     /// A replica can answer the request alone.
     OneNode,
-    /// The request needs other nodes too, or may need them.
+    /// The node that is asked has to reach other nodes. This is also assumed when the client cannot tell.
     #[default]
     SeveralNodes,
 }
@@ -33,7 +33,8 @@ impl Needs {
     }
 }
 
-/// The requests that a node has got done on one connection.
+/// Counts the requests that a node has completed on one connection: all of them, and separately those
+/// for which the node had to reach other nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Work {
     all: Tally,
@@ -41,7 +42,7 @@ pub(crate) struct Work {
 }
 
 impl Work {
-    /// Records a completed request with these `needs`.
+    /// Counts a completed request. `needs` says whether the node had to reach other nodes for it.
     pub(crate) fn record(&self, needs: Needs) {
         let now = time::now();
         self.all.add(now);
@@ -50,12 +51,12 @@ impl Work {
         }
     }
 
-    /// Records work that gives every request a reason to wait.
+    /// Counts activity as evidence for every waiting request, whatever that request needs.
     pub(crate) fn record_for_all(&self) {
         self.record(Needs::SeveralNodes);
     }
 
-    /// The work that gives a request with these `needs` a reason to wait.
+    /// The count that shows a waiting request, which has these `needs`, that its node is not stuck.
     pub(crate) fn evidence_for(&self, needs: Needs) -> &Tally {
         match needs {
             Needs::OneNode => &self.all,

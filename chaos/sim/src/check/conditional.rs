@@ -66,7 +66,8 @@ fn chained(facts: &Facts<'_>, id: LogId, log: &Log<'_>) -> Option<Violation> {
         let request = facts.requests.get(&event.request);
         let attempts = request.iter().flat_map(|request| &request.attempts);
         let asked = attempts.map(|&attempt| &facts.history.operations[attempt]).next();
-        // A lost log is rebuilt from the versions that the replicas still hold.
+        // After the loss of most of its disks, a log is rebuilt from the versions that the replicas still
+        // hold. The version that this write expected may no longer be among them.
         let is_rebuilt = asked.is_some_and(|it| Some(it.from_us) <= lost_us);
         let excuse = Excuse::Expired.when(is_unsure).or(Excuse::LogLost.when(is_rebuilt));
         if let Some(condition) =
